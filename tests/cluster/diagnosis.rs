@@ -1,5 +1,5 @@
 //! Tests the messages of `woodward cluster status` and `why`. Each row of the troubleshooting table
-//! in `docs/guides/failover.md` is produced here by the situation that it describes, with real
+//! in `docs/guides/runbook.md` is produced here by the situation that it describes, with real
 //! nodes and a real etcd on this machine.
 
 use std::cell::RefCell;
@@ -146,8 +146,7 @@ fn cluster_status(bed: &Bed) -> Value {
 
 #[test]
 fn every_troubleshooting_row_is_covered_by_a_test() {
-    let page =
-        fs::read_to_string(repository("docs/guides/failover.md")).expect("the page is there");
+    let page = fs::read_to_string(repository("docs/guides/runbook.md")).expect("the page is there");
     let table = page.split("## Troubleshooting").nth(1).expect("the table").split("\n## ").next();
     let rows = table.unwrap_or_default().lines().filter(|line| line.starts_with("| `"));
     let output: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();

@@ -430,10 +430,9 @@ health            = { exec = "dd if=/dev/zero of=/srv/data/redis/probe count=1 c
 
 /// Returns the tree from a section of the guide.
 fn guide_tree(section: &str) -> String {
-    let guide =
-        fs::read_to_string(repository("docs/guides/failover.md")).expect("the guide is there");
+    let guide = fs::read_to_string(repository("docs/guides/disks.md")).expect("the guide is there");
     let (_, section) =
-        guide.split_once(&format!("### {section}\n")).expect("the guide has the section");
+        guide.split_once(&format!("## {section}\n")).expect("the guide has the section");
     let tree = section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
     tree.expect("it has a tree").to_owned()
 }
@@ -485,7 +484,8 @@ fn the_guides_redis_on_a_shared_file_system_never_starts_empty() {
     in_a_network(|etcd| {
         let share = Share::new("_netdev");
         share.sh("mount ROOT/share");
-        let [owner, standby] = guide_pair(etcd, &share, &guide_tree("A shared file system"), || {});
+        let [owner, standby] =
+            guide_pair(etcd, &share, &guide_tree("Share a file system between nodes"), || {});
         wait_for_verdict(&owner, "no", "share is not mounted");
 
         owner.stop();
