@@ -6,6 +6,7 @@ use super::engines::wait_for_answer;
 use super::host::Host;
 use super::podman::children;
 use crate::support::bed::kill;
+use crate::support::wait;
 
 /// The service logs its starts and signals. After its stop signal, it exits when the file
 /// `may-exit` exists.
@@ -151,6 +152,7 @@ fn a_container_whose_wrapper_has_gone_is_stopped_once_unless_it_is_to_be_killed(
     host.bed.wait("the shutdown", |bed| {
         bed.output().contains("t/other ended") || bed.state("t/other") != "up"
     });
+    wait::outlast_stop_request();
     kill(host.bed.keeper_pid(), libc::SIGTERM);
     host.bed.wait_for_exit();
     host.expect_log("start TERM clean start start TERM");
