@@ -5,7 +5,7 @@ use std::process::Output;
 
 use super::engines::wait_for_answer;
 use super::host::Host;
-use crate::support::bed::{Bed, write_program};
+use crate::support::bed::{Bed, program, repository, write_program};
 
 /// The root gives up at its first counted restart. A container crashes when the file `crash`
 /// exists.
@@ -65,6 +65,57 @@ fn a_restart_of_the_engine_is_not_counted_and_a_crash_is() {
     assert_eq!(host.bed.pid("t/host"), program);
 
     host.bed.write("crash", "");
+    assert!(!host.bed.wait_for_exit().success(), "{}", host.bed.output());
+}
+
+#[test]
+fn a_quick_restart_of_an_engine_whose_processes_are_not_visible_is_not_counted() {
+    let mut host = Host::docker().with_networks();
+    let hidden = host.bed.path().join("in-a-pid-namespace");
+    let unshare = "unshare --pid --fork --kill-child --mount-proc";
+    write_program(&hidden, &format!("#!/bin/sh\nexec {unshare} {:?} \"$@\"\n", program()));
+    host.bed.set_program(&hidden);
+    host.start(TREE);
+    host.bed.set_program(&program());
+    host.bed.wait_until_up();
+    let generation = host.bed.generation("t/db");
+
+    host.stop_engine();
+    host.start_engine("");
+    host.bed.wait("the restart", |bed| bed.generation("t/db") > generation);
+    host.bed.wait_until_up();
+
+    host.bed.write("crash", "");
+    assert!(!host.bed.wait_for_exit().success(), "{}", host.bed.output());
+}
+
+#[test]
+fn a_crash_is_counted_if_podman_serves_the_docker_api() {
+    let mut host = Host::podman().with_networks();
+    let (client, socket) =
+        (repository("target/beds/docker/usr/bin"), host.bed.path().join("podman.sock"));
+    let path = std::env::var("PATH").expect("it is set");
+    host.environment.extend([
+        ("PATH", format!("{}:{path}", client.display())),
+        ("DOCKER_HOST", format!("unix://{}", socket.display())),
+        ("DOCKER_CONFIG", host.bed.path().join("client").display().to_string()),
+    ]);
+    // The docker client learns of an exit through an event. Without `CAP_SYS_RESOURCE`, podman
+    // cannot set its default limits.
+    let settings = host.bed.read("containers.conf").replace("\"none\"", "\"file\"");
+    let limits = "[containers]\ndefault_ulimits = ['nofile=1024:1024', 'nproc=1024:1024']";
+    host.bed.write("containers.conf", &format!("{settings}{limits}\n"));
+
+    let api = format!(
+        "'podman system service --time=0 unix://{}'\nready.unix = {socket:?}",
+        socket.display()
+    );
+    host.start(&TREE.replace(r#"["sleep", "1000"]"#, &api));
+    host.bed.wait_until_up();
+
+    host.bed.write("crash", "");
+    host.wait_for_output("t/db ended: exit 3");
+    assert!(!host.bed.output().contains("the Docker Engine"), "{}", host.bed.output());
     assert!(!host.bed.wait_for_exit().success(), "{}", host.bed.output());
 }
 

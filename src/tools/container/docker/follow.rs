@@ -25,6 +25,8 @@ const UNKNOWN_EXIT: UnitExit = UnitExit::Code(EXIT_NOT_STARTED);
 const CLIENT_FAILURES: [UnitExit; 2] = [UNKNOWN_EXIT, UnitExit::Code(1)];
 /// The pause between two queries about a container that has no client.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How far into the future the query reaches that confirms a lack of events.
+const EVENTS_AHEAD: Duration = Duration::from_secs(2);
 
 /// The wrapper's connection to one run of a container.
 pub(super) struct Connection<'a> {
@@ -96,7 +98,11 @@ impl<'a> Connection<'a> {
 
             let answer = match self.first {
                 Some(_) => self.container.state_in_time().await,
-                None => in_time(with_retries(|| self.container.state())).await,
+                None => {
+                    let (answer, has_failed) = self.state_after_retries().await;
+                    was_engine_away |= has_failed;
+                    answer
+                }
             };
             let now = match answer {
                 Ok(now) => now.filter(|now| now.is_same_run(&self.run)),
@@ -138,6 +144,16 @@ impl<'a> Connection<'a> {
         }
     }
 
+    /// Returns the state of a container whose processes cannot be seen from here, and whether a
+    /// query has failed first. That failure is the only sign of a quick restart of its engine.
+    async fn state_after_retries(&self) -> (Result<Option<State>, String>, bool) {
+        let has_failed = Cell::new(false);
+        let query = || async { self.container.state().await.inspect_err(|_| has_failed.set(true)) };
+
+        let answer = in_time(with_retries(query)).await;
+        (answer, has_failed.get())
+    }
+
     /// Returns the exit of a container that is not known to run, and whose engine does not answer.
     fn exit_without_engine(&self, client_exit: Option<UnitExit>) -> UnitExit {
         match (client_exit, &self.first) {
@@ -170,10 +186,14 @@ impl<'a> Connection<'a> {
         if self.is_stopping.get() || self.first.is_none() {
             return false;
         }
-        self.container
-            .events(&self.run)
-            .await
-            .is_some_and(|events| events.iter().all(|event| event.is_removal))
+
+        let has_no_events = async |ahead: Duration| {
+            let events = self.container.events(&self.run, ahead).await;
+            events.is_some_and(|events| events.iter().all(|event| event.is_removal))
+        };
+        // The Docker API of podman reports no events for a period that is over. Without the second
+        // query, which has to wait, no crash would ever be counted there.
+        has_no_events(Duration::ZERO).await && has_no_events(EVENTS_AHEAD).await
     }
 
     fn is_known_to_run(&self) -> bool {

@@ -97,17 +97,18 @@ impl Container {
     }
 
     /// Returns the events of a run that the engine remembers, which are its latest few hundred
-    /// since it started. Returns `None` if it does not answer.
-    pub(super) async fn events(&self, run: &State) -> Option<Vec<Event>> {
+    /// since it started, and those that follow within `ahead`. Returns `None` if it does not
+    /// answer.
+    pub(super) async fn events(&self, run: &State, ahead: Duration) -> Option<Vec<Event>> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let query = [
             "events",
             &format!("--since={}", run.started_at),
-            &format!("--until={}", timestamps::format(now, 9)),
+            &format!("--until={}", timestamps::format(now + ahead, 9)),
             &format!("--filter=container={}", run.id),
             "--format={{.TimeNano}} {{.Action}} {{index .Actor.Attributes \"signal\"}}",
         ];
-        let output = timeout(RUNTIME_TIMEOUT, self.query(&query)).await.ok()?.ok()?;
+        let output = timeout(RUNTIME_TIMEOUT + ahead, self.query(&query)).await.ok()?.ok()?;
 
         let parse = |line: &str| {
             let (time, what) = line.split_once(' ')?;

@@ -147,7 +147,7 @@ impl Container {
         if !time.is_zero() {
             let signal =
                 signal.or(quantities::signal(&run.stop_signal).ok()).unwrap_or(libc::SIGTERM);
-            let events = self.events(run).await.unwrap_or_default();
+            let events = self.events(run, Duration::ZERO).await.unwrap_or_default();
             let ages =
                 events.iter().filter(|event| event.signal == Some(signal)).map(|event| event.age);
             // An older signal does not belong to this stop.
