@@ -2,6 +2,7 @@
 //! stay. Storing needs no new thread.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -113,6 +114,44 @@ fn a_backup_that_replaces_the_history_gets_the_newer_events() {
     assert_no_event_is_missing(&bed.read(HISTORY));
     assert!(!bed.client_ok(&["events", "--json"]).contains("not_kept"));
     bed.stop();
+}
+
+#[test]
+fn a_path_that_fails_for_a_while_duplicates_no_event() {
+    let bed = Bed::up(TREE);
+    record_comment(&bed, "before the fault");
+
+    // A link to itself fails every access with an error other than "not found", as a dead file
+    // server does. The history keeps a second name meanwhile.
+    let history = bed.path().join(HISTORY);
+    let link = bed.path().join("link");
+    fs::hard_link(&history, bed.path().join("kept")).unwrap();
+    std::os::unix::fs::symlink(&history, &link).unwrap();
+    fs::rename(&link, &history).unwrap();
+    bed.client_ok(&["restart", "motor", "-m", "during the fault"]);
+    bed.wait("the event to be stored", |bed| bed.read("kept").contains("during the fault"));
+
+    fs::rename(bed.path().join("kept"), &history).unwrap();
+    record_comment(&bed, "after the fault");
+    assert_no_event_is_missing(&bed.read(HISTORY));
+    assert!(!bed.read(HISTORY).contains("not_kept"));
+    bed.stop();
+}
+
+#[test]
+fn a_history_that_another_daemon_appends_to_is_not_taken_for_a_replaced_one() {
+    let bed = Bed::up(TREE);
+    let other = Bed::up(TREE);
+    record_comment(&bed, "before the other daemon");
+    record_comment(&other, "from the other daemon");
+
+    let mut file = fs::File::options().append(true).open(bed.path().join(HISTORY)).unwrap();
+    file.write_all(other.read(HISTORY).as_bytes()).unwrap();
+    record_comment(&bed, "after the other daemon");
+    record_comment(&bed, "after any report");
+    assert!(!bed.read(HISTORY).contains("not_kept"));
+    bed.stop();
+    other.stop();
 }
 
 #[test]

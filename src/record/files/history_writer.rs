@@ -112,15 +112,31 @@ impl HistoryWriter {
 
     /// Appends `lines` to the file that is at the history's path now.
     fn write_events(&mut self, lines: Vec<u8>) {
-        if let Some(end) = self.history.end
-            && FileEnd::at(self.history.file.path()) != Some(end)
-            && !self.is_unmounted()
-        {
-            self.restore(end);
-        }
-
+        self.check_path();
         self.append(lines);
         self.report_missing_events();
+    }
+
+    /// Restores the history if the file at its path has lost the last event that was written.
+    fn check_path(&mut self) {
+        let Some(end) = self.history.end else { return };
+        let Ok(found) = FileEnd::at(self.history.file.path()) else {
+            // A disk that fails may still have every event, so a restore would duplicate them.
+            self.history.file.close_if_deleted();
+            return;
+        };
+        if found == Some(end) || self.is_unmounted() {
+            return;
+        }
+
+        self.history.file.close();
+        self.history.end = found;
+        // Nothing is lost if the file was copied or rotated, or if another daemon appends to it.
+        if let Some(written) = self.history.last_written
+            && !has_event(&self.directory, written)
+        {
+            self.restore(written, end);
+        }
     }
 
     /// Returns whether the history's file system has been unmounted lazily. The descriptor still
@@ -133,12 +149,10 @@ impl HistoryWriter {
         point.parent().is_some() && !table.iter().any(|mount| mount.point == *point)
     }
 
-    /// Gives the file that has taken the history's place the events that it lacks. `old_end`
-    /// describes the file that was written so far.
-    fn restore(&mut self, old_end: FileEnd) {
-        self.history.file.close();
+    /// Gives the file that has taken the history's place the events that it lacks, up to
+    /// `written`. `old_end` describes the file that was written so far.
+    fn restore(&mut self, written: Mark, old_end: FileEnd) {
         self.history.end = None;
-        let Some(written) = self.history.last_written else { return };
 
         // Later events are in the backlog or in the queue.
         let mut recent = recent::inherited(&self.run);
@@ -146,9 +160,8 @@ impl HistoryWriter {
 
         let last = last_mark(&self.directory);
         let restored = lacking(last, &recent);
-        let is_complete =
-            self.last_seq_in(last, written, &recent).map(|seq| seq + restored.len() as u64)
-                == Some(written.seq);
+        let is_complete = self.last_seq_in(last, &recent).map(|seq| seq + restored.len() as u64)
+            == Some(written.seq);
 
         self.history.backlog.splice(..0, encode(restored));
         self.append(Vec::new());
@@ -161,14 +174,9 @@ impl HistoryWriter {
 
     /// Returns the sequence number up to which a history that ends with `last` has the events of
     /// the run state. Returns `None` if it lacks events that are older than the run state.
-    fn last_seq_in(
-        &self,
-        last: Option<Mark>,
-        written: Mark,
-        recent: &[InheritedEvent],
-    ) -> Option<u64> {
+    fn last_seq_in(&self, last: Option<Mark>, recent: &[InheritedEvent]) -> Option<u64> {
         if let Some(last) = last
-            && (last == written || recent.iter().any(|event| event.mark() == last))
+            && recent.iter().any(|event| event.mark() == last)
         {
             return Some(last.seq);
         }
@@ -255,6 +263,14 @@ fn mount_point_of(directory: &Path) -> Option<PathBuf> {
 
 fn last_mark(directory: &Path) -> Option<Mark> {
     history::last_event(directory).map(|event| Mark { seq: event.seq, at: event.at })
+}
+
+fn has_event(directory: &Path, wanted: Mark) -> bool {
+    let Ok(files) = history_tail::open(Some(directory)) else { return false };
+    let search = history_tail::backwards(&files, &mut |mark, _| {
+        if mark == wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    search.is_ok_and(|flow| flow.is_break())
 }
 
 /// Returns the time of the last event of a history that is not among the `recent` ones.

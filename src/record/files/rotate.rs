@@ -82,10 +82,13 @@ pub(super) struct FileEnd {
 }
 
 impl FileEnd {
-    /// Describes the file that is at `path` now.
-    pub(super) fn at(path: &Path) -> Option<FileEnd> {
-        let found = std::fs::metadata(path).ok()?;
-        Some(FileEnd { device: found.dev(), inode: found.ino(), size: found.len() })
+    /// Describes the file that is at `path` now, if there is one.
+    pub(super) fn at(path: &Path) -> io::Result<Option<FileEnd>> {
+        let found = match std::fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            found => found?,
+        };
+        Ok(Some(FileEnd { device: found.dev(), inode: found.ino(), size: found.len() }))
     }
 }
 
@@ -637,6 +640,7 @@ mod tests {
         let mut file = RotatingFile::new(path.clone(), None, 0);
         file.append(b"one\n").expect("written");
         std::fs::remove_file(&path).expect("deleted");
+        file.close_if_deleted();
         file.append(b"two\n").expect("written");
         assert_eq!(std::fs::read_to_string(&path).expect("a file"), "two\n");
     }
