@@ -65,6 +65,26 @@ fn damaged_revisions_alerts_and_events_are_reported_once_and_kept() {
 }
 
 #[test]
+fn the_damaged_file_of_an_earlier_revision_is_reported_at_the_next_boot() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2"]);
+    let revisions = fs::read_dir(bed.path().join("state/.revisions/t")).unwrap();
+    let mut revisions: Vec<_> = revisions.map(|entry| entry.unwrap().path()).collect();
+    revisions.retain(|file| !file.ends_with("index.json"));
+
+    reboot(&mut bed, |_| revisions.iter().for_each(|file| fs::write(file, "{ torn").unwrap()));
+    bed.wait("the warning", |bed| status(bed).contains("a rollback to them is impossible"));
+    bed.wait("the files to be set aside", |_| {
+        revisions.iter().all(|file| file.with_extension("json.damaged").exists())
+    });
+
+    reboot(&mut bed, |_| {});
+    bed.client_ok(&["apply", "--var", "speed=3"]);
+    assert!(!bed.client_ok(&["events", "--json"]).contains("not_kept"));
+    bed.stop();
+}
+
+#[test]
 fn a_deleted_history_is_reported_and_status_keeps_its_services() {
     let bed = Bed::up(TREE);
     // The file of the silence makes woodward watch the directory, so it needs no event to notice

@@ -20,6 +20,8 @@ pub(super) struct Attempt {
     pub is_guarded: bool,
     /// Whether the file could not be read, so that it may contain what memory lacks.
     pub is_unread: bool,
+    /// Whether this daemon has written the file, or has found it intact.
+    pub was_stored: bool,
 }
 
 /// The result of an attempt that needs no retry.
@@ -29,6 +31,8 @@ pub(super) enum Outcome {
     SetAside(PathBuf),
     /// The file is gone, and its contents cannot be recovered.
     Lost,
+    /// The damaged file has got this name, and its contents cannot be recovered.
+    Unrecoverable(PathBuf),
 }
 
 /// What is on the disk.
@@ -49,10 +53,7 @@ impl Attempt {
                 self.write(bytes)
             }
             Content::Recoverable { bytes: None, recover } => {
-                // The file may be large, so it is read only after another program has written to
-                // it.
-                let is_present = fs::metadata(&self.file).is_ok_and(|file| file.len() > 0);
-                if is_present && self.need == Need::Presence {
+                if self.need == Need::Presence && self.is_present()? {
                     return Ok(Outcome::Done);
                 }
 
@@ -61,8 +62,13 @@ impl Attempt {
                     Err(error) if !is_missing(&error) && error.kind() != ErrorKind::InvalidData => {
                         Err(error)
                     }
-                    Err(_) if matches!(self.existing()?, Existing::Intact(_)) => Ok(Outcome::Done),
-                    Err(_) => Ok(Outcome::Lost),
+                    Err(_) => match self.existing()? {
+                        Existing::Intact(_) => Ok(Outcome::Done),
+                        Existing::Missing => Ok(Outcome::Lost),
+                        Existing::Damaged => {
+                            atomic_file::set_aside(&self.file).map(Outcome::Unrecoverable)
+                        }
+                    },
                 }
             }
             Content::Absent => match self.existing()? {
@@ -81,6 +87,15 @@ impl Attempt {
                 Ok(Outcome::Done)
             }
         }
+    }
+
+    /// Returns whether a recoverable file is on the disk. It may be large, so each daemon reads it
+    /// only once.
+    fn is_present(&self) -> io::Result<bool> {
+        if self.was_stored {
+            return Ok(fs::metadata(&self.file).is_ok_and(|file| file.len() > 0));
+        }
+        Ok(matches!(self.existing()?, Existing::Intact(_)))
     }
 
     fn existing(&self) -> io::Result<Existing> {

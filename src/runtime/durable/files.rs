@@ -185,6 +185,7 @@ impl Files {
                 version: entry.version,
                 is_guarded: entry.is_guarded,
                 is_unread: self.unread.contains(file),
+                was_stored: entry.was_stored,
             }
         };
         due.into_iter().take(BATCH_SIZE).map(begin).collect()
@@ -212,7 +213,7 @@ impl Files {
             }
         };
 
-        let is_lost = matches!(outcome, Outcome::Lost);
+        let is_lost = matches!(outcome, Outcome::Lost | Outcome::Unrecoverable(_));
         let was_stored = std::mem::replace(&mut entry.was_stored, !is_lost);
         entry.error = None;
         if is_current {
@@ -234,10 +235,14 @@ impl Files {
                 "{file} was damaged, and is kept as {}; woodward has restored {data} from memory",
                 aside.display()
             )),
-            Outcome::Lost if was_stored => Some(format!(
-                "cannot restore {file}, which was deleted or damaged; {}",
+            Outcome::Unrecoverable(aside) => Some(format!(
+                "cannot restore {file}, which was damaged and is kept as {}; {}",
+                aside.display(),
                 data.risk()
             )),
+            Outcome::Lost if was_stored => {
+                Some(format!("cannot restore {file}, which was deleted; {}", data.risk()))
+            }
             _ => None,
         }
     }
