@@ -127,7 +127,9 @@ fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
     let ran = operator.run(1, &["is-up", "-H", "gas01", "--json"]);
     let missing = ran.json()["hosts"][0]["missing"].to_string();
     assert!(missing.contains("own/agent") && !missing.contains("acs"), "{missing}");
-    operator.run(1, &["is-up", "-H", "all", "--wait", "1s"]).shows("own/agent");
+    for wait in ["0s", "1s"] {
+        operator.run(1, &["is-up", "-H", "all", "--wait", wait]).shows("own/agent stopped by");
+    }
 
     let log = gas01.write("log.json", &gas01.client_ok(&["events", "--since", "1h", "--json"]));
     let audit = ["cluster", "audit", log.to_str().expect("UTF-8"), "-H", "gas01"];

@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::groups;
+use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
-use crate::control::hosts::protocol::{Request, Survey, tree_of};
+use crate::control::hosts::link::Link;
+use crate::control::hosts::protocol::{Command, Query, Request, Survey, tree_of};
 use crate::control::message::{Problem, Up};
 use crate::record::analysis::condition::Condition;
 use crate::ui::page::clause;
@@ -33,8 +35,11 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let began = Instant::now();
     let wait = wait.unwrap_or_default();
 
+    let asked = &site.invocation.arguments;
+    let query = Query { with_rows: asked.is_empty() && !wait.is_zero(), ..site.query(asked) };
+
     let results = loop {
-        let results = match site.survey(&site.query(&site.invocation.arguments)).await {
+        let results = match site.survey(&query).await {
             Ok(hosts) => {
                 let left = wait.saturating_sub(began.elapsed());
                 let checks = concurrently(hosts.iter().filter_map(|host| check(site, host, left)));
@@ -106,10 +111,6 @@ fn check(
 ) -> Option<impl Future<Output = Checked> + Send + use<>> {
     let asked = &site.invocation.arguments;
     let group = host.survey().and_then(|survey| group_that_is_not_up(survey, asked.is_empty()));
-    let waiting = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
-    let request = |paths: &[String]| Request::Run(site.command(waiting.words(paths)));
-    let listing = site.invocation.clone().keeping(|option| option != "wait").with("json", None);
-    let list_missing = Request::Run(site.command(listing.words(&[])));
     let missing: Vec<String> = group.iter().map(|(name, _)| name.clone()).collect();
 
     let start = match (group, host.problem()) {
@@ -121,60 +122,117 @@ fn check(
         _ if host.survey().is_some_and(is_only_standby) => return None,
         _ => host.for_query(asked, false)?,
     };
-
-    // A standby keeps the stopped tree of each group that it has run before, so a wait for the
-    // whole host would never end. The whole host is checked afterwards, for the trees that have
-    // no daemon.
     let (own, elsewhere) = match host.survey() {
         Some(survey) if asked.is_empty() && survey.problem.is_none() => split_trees(survey),
         _ => (Vec::new(), Vec::new()),
     };
-    let start = start.map(|(link, paths)| {
-        let requests = if elsewhere.is_empty() {
-            vec![request(&paths)]
-        } else if own.is_empty() || wait.is_zero() {
-            vec![list_missing]
-        } else {
-            vec![request(&own), list_missing]
-        };
-        (link, requests)
-    });
     let host = host.name.clone();
-    let is_json = site.json;
+    let invocation = site.invocation.clone();
+    let template = site.command(Vec::new());
 
     Some(async move {
-        let (link, requests) = match start {
+        let (link, paths) = match start {
             Ok(start) => start,
             Err(problem) => {
                 return Checked { host, missing, problem: Some(problem), is_worth_retrying: true };
             }
         };
 
-        for request in requests {
-            let (text, problem) = Running::start(&host, &link, &request).await.finish().await;
-            let Some(mut problem) = problem else { continue };
-
-            let mut missing =
-                serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
-            if !missing.is_empty() {
-                missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
-                let Some(last) = missing.last() else { continue };
-                if !is_json {
-                    problem.hint = Some(format!("woodward why {last}"));
-                }
-                problem.error = format!("not everything is up: {}", missing.join(", "));
-            }
-
-            let is_worth_retrying = problem.code == Code::TryAgain.number();
-            return Checked { host, missing, problem: Some(problem), is_worth_retrying };
+        let remote = Remote { host, link, invocation, template };
+        if elsewhere.is_empty() {
+            remote.check(&paths, wait).await
+        } else {
+            remote.check_standby(&own, &elsewhere, wait).await
         }
-        Checked { host, missing, problem: None, is_worth_retrying: false }
     })
+}
+
+/// Runs `is-up` on one host.
+struct Remote {
+    host: String,
+    link: Link,
+    invocation: Invocation,
+    /// A command of this operator, without arguments.
+    template: Command,
+}
+
+impl Remote {
+    async fn check(&self, paths: &[String], wait: Duration) -> Checked {
+        let wait = format!("{}ms", wait.as_millis());
+        self.run(self.invocation.clone().with("wait", Some(wait)).words(paths)).await
+    }
+
+    /// Checks a host except for the groups that run `elsewhere`. A standby keeps the stopped tree
+    /// of each group that it has run before, so a wait for the whole host would never end.
+    async fn check_standby(&self, own: &[String], elsewhere: &[String], wait: Duration) -> Checked {
+        if !own.is_empty() && !wait.is_zero() {
+            let checked = self.check(own, wait).await;
+            if checked.problem.is_some() {
+                return checked;
+            }
+        }
+
+        // Only a check of the whole host finds the trees that have no daemon.
+        let listing = self.invocation.clone().keeping(|option| option != "wait").with("json", None);
+        let mut checked = self.run(listing.words(&[])).await;
+        if checked.missing.is_empty() {
+            return checked;
+        }
+
+        checked.missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
+        checked.problem = self.explain(&checked.missing, own).await;
+        // The wait has not covered what is missing, which may be about to start.
+        checked.is_worth_retrying = true;
+        checked
+    }
+
+    /// Returns the problem of the `missing` paths, with the host's reasons if it has any.
+    async fn explain(&self, missing: &[String], own: &[String]) -> Option<Problem> {
+        let last = missing.last()?;
+        let listed = not_up(missing);
+        if self.invocation.has("json") {
+            return Some(listed);
+        }
+
+        // The host cannot be asked for a tree that has no daemon.
+        let mut trees: Vec<String> = missing.iter().map(|path| tree_of(path).to_owned()).collect();
+        trees.dedup();
+        if trees.iter().all(|tree| own.contains(tree))
+            && let Some(problem) = self.check(&trees, Duration::ZERO).await.problem
+            && problem.code == listed.code
+        {
+            return Some(problem);
+        }
+        Some(listed.hint(format!("woodward why {last}")))
+    }
+
+    async fn run(&self, args: Vec<String>) -> Checked {
+        let request = Request::Run(Command { args, ..self.template.clone() });
+        let running = Running::start(&self.host, &self.link, &request).await;
+        let (text, mut problem) = running.finish().await;
+
+        let missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
+        if let Some(problem) = problem.as_mut().filter(|_| !missing.is_empty()) {
+            problem.error = not_up(&missing).error;
+        }
+
+        let is_worth_retrying =
+            problem.as_ref().is_some_and(|problem| problem.code == Code::TryAgain.number());
+        Checked { host: self.host.clone(), missing, problem, is_worth_retrying }
+    }
+}
+
+fn not_up(missing: &[String]) -> Problem {
+    Problem::with_code(Code::Failed, format!("not everything is up: {}", missing.join(", ")))
 }
 
 /// Returns the trees that a host should run, and the failover groups for which it stands by.
 fn split_trees(survey: &Survey) -> (Vec<String>, Vec<String>) {
+    // A check of the whole host ignores a stopped tree of systemd units, but a check by name fails.
+    let is_stopped =
+        |tree: &str| survey.rows.iter().any(|row| row["path"] == tree && row["state"] == "stopped");
     let mut own = survey.trees.clone();
+    own.retain(|tree| !is_stopped(tree));
     let mut elsewhere = Vec::new();
 
     for group in &survey.groups {
