@@ -1,7 +1,7 @@
 //! Reconstructs the last known state of trees whose daemon is not running, by replaying their
 //! histories.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use woodward_keeper::Noted;
@@ -30,7 +30,7 @@ use crate::record::state::{Cause, ChildState, Wanted};
 pub(crate) use crate::record::view::blank;
 use crate::record::view::{Held, Kind, State};
 use crate::runtime::status::last_rows;
-use crate::util::input;
+use crate::util::input::{self, hang};
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
 
@@ -227,7 +227,9 @@ fn read_not_running(
     read: fn(&Kept, u64) -> Option<Vec<FactLine>>,
 ) -> Vec<LastKnown> {
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
-    let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
+    let is_side_note = state.is_none() && !running.is_empty();
+    let kept = if is_side_note { kept_without_waiting(host) } else { host.kept(state) };
+    let kept = kept.into_iter().filter(|(id, _)| !is_running(id));
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
     let trees = kept
         .filter_map(|(_, kept)| Some(LastKnown::of(read(&kept, oldest)?, &kept)))
@@ -236,6 +238,16 @@ fn read_not_running(
         .filter(|last| running.is_empty() || !last.is_invalid_in_running_daemon())
         .filter(|last| last.last_seen >= oldest);
     one_per_tree(trees)
+}
+
+/// Returns the stored data of all trees, or only their run states if the state directory hangs.
+/// That must not hold up an answer about the running trees.
+fn kept_without_waiting(host: &Host) -> BTreeMap<String, Kept> {
+    let Some(directory) = &host.state else { return host.kept(None) };
+    let whole = host.clone();
+
+    hang::within(directory, hang::CHECK_TIMEOUT, move |_| Ok(whole.kept(None)))
+        .unwrap_or_else(|_| Host { state: None, ..host.clone() }.kept(None))
 }
 
 /// Returns the rows of those trees that gave up, or whose woodward has died.

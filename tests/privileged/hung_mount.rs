@@ -287,6 +287,27 @@ fn a_start_that_times_out_on_a_hung_file_system_says_so() {
 }
 
 #[test]
+fn status_and_is_up_answer_although_the_state_directory_hangs() {
+    let mut share = Share::new();
+    let bed = Bed::up(BASE_TREE);
+    // With an explicit socket, the commands would not search for trees that have no daemon.
+    let run = bed.path().join("run");
+    fs::create_dir(&run).unwrap();
+    fs::hard_link(bed.socket(), run.join("t.sock")).unwrap();
+    share.hang();
+
+    for name in ["status", "is-up"] {
+        let mut command = bed.command();
+        command.arg(name).env_remove("WOODWARD_SOCKET").env("WOODWARD_RUNTIME_DIRECTORY", &run);
+        let mut client =
+            command.env("WOODWARD_STATE_DIRECTORY", share.join("state")).spawn().unwrap();
+        crate::support::wait::until(name, || client.try_wait().unwrap().is_some());
+        assert!(client.wait().unwrap().success(), "{name}");
+    }
+    bed.stop();
+}
+
+#[test]
 fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
     let mut share = Share::new();
     let bed = Bed::up(BASE_TREE);
