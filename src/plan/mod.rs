@@ -264,9 +264,10 @@ pub struct WorkerPlan {
 }
 
 impl WorkerPlan {
-    /// Returns whether the command is `woodward guard lock`, also behind a program such as `env`.
+    /// Returns whether the command is `woodward guard lock`, also behind `env` or in a shell.
     pub(crate) fn runs_under_guard_lock(&self) -> bool {
         self.command.windows(2).any(|pair| pair == ["guard", "lock"])
+            || self.command.iter().any(|script| script.contains(" guard lock "))
     }
 
     /// Returns whether an orderly stop also signals the processes that the main process leaves,

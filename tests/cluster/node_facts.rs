@@ -115,13 +115,19 @@ fn why_names_the_fuse_after_a_guard_has_stalled() {
     let etcd = Etcd::with_members(1);
     let guarded = format!(
         "[[child]]\nid = 'writer'\nready = {{ log = 'up' }}\nrestart = 'temporary'\n\
-         command = ['{}', 'guard', 'lock', '${{dir}}/lock', '--fuse', '3s', '--', 'sh', '-c', 'echo up; exec sleep 1000']\n",
+         command = ['{0}', 'guard', 'lock', '${{dir}}/lock', '--fuse', '3s', '--', 'sh', '-c', 'echo up; exec sleep 1000']\n\
+         [[child]]\nid = 'script'\nready = {{ log = 'up' }}\nrestart = 'temporary'\n\
+         command = ['sh', '-c', 'exec {0} guard lock ${{dir}}/lock2 --fuse 3s -- sh -c \"echo up; exec sleep 1000\"']\n",
         program().display()
     );
     let bed = node(&etcd, "n0", &format!("{GROUP}{guarded}"));
 
-    kill(bed.pid("g/writer"), libc::SIGSTOP);
-    bed.wait("the fuse to be named", |bed| bed.client_ok(&["why", "g/writer"]).contains("--fuse"));
+    for path in ["g/writer", "g/script"] {
+        kill(bed.pid(path), libc::SIGSTOP);
+        bed.wait("the fuse to be named", |bed| {
+            bed.client_ok(&["why", path]).contains("--fuse timer")
+        });
+    }
     assert!(!events(&bed).contains("not sent by woodward"));
 
     kill(bed.pid("g/a"), libc::SIGKILL);
