@@ -127,7 +127,7 @@ pub(super) struct Problem {
     /// Whether the problem is still open only because it is flapping.
     #[serde(default)]
     has_stayed_away: bool,
-    /// When the fault last came back after it had stayed away.
+    /// When the fault last came back after an absence of at least [`FLAP_WINDOW`].
     #[serde(default)]
     returned: Option<u64>,
     /// The uptime that an earlier daemon has required of the service. The rows forget it at a
@@ -263,7 +263,7 @@ impl Problem {
         }
     }
 
-    /// Returns when the latest outage began. Alerts treat all outages of a flapping problem as one.
+    /// Returns the time from which the problem's age counts. Alerts always use the first sign.
     pub(super) fn latest_start(&self) -> u64 {
         self.returned.unwrap_or(self.since)
     }
@@ -277,10 +277,11 @@ impl Problem {
     }
 
     fn see(&mut self, now: u64, fault: &Finding) {
-        if self.has_stayed_away {
-            self.has_stayed_away = false;
+        // Without a restart of the daemon, such a long absence would have resolved the problem.
+        if self.has_stayed_away && now >= self.last_active + FLAP_WINDOW {
             self.returned = Some(now);
         }
+        self.has_stayed_away = false;
         self.is_flapping |= self.was_calm;
         self.is_repaired &= self.phase != Phase::Recovering;
         self.phase = Phase::Active;

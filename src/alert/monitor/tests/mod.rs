@@ -1182,12 +1182,19 @@ fn a_stopped_sibling_opens_a_problem_only_when_it_has_stayed_down() {
 }
 
 #[test]
-fn the_age_of_a_flapping_problem_counts_from_its_latest_return() {
+fn a_flapping_problem_keeps_its_age_unless_it_has_stayed_away_for_ten_minutes() {
+    let since = |night: &Night| night.state.list(night.now, |at| at).problems[0].since;
     let mut night = Night::default();
+    night.pass(MINUTE, &[parked("t/a")]);
     for _ in 0..2 {
-        night.pass(MINUTE, &[parked("t/a")]);
         night.pass(MINUTE, &[]);
+        night.pass(MINUTE, &[parked("t/a")]);
     }
+    let flapping_since = since(&night);
+    night.pass(5 * MINUTE, &[]);
+    night.pass(MINUTE, &[parked("t/a")]);
+    assert_eq!(since(&night), flapping_since);
+
     // Each start of the daemon begins the ten minutes that would resolve the problem again.
     for _ in 0..3 {
         night.pass(5 * MINUTE, &[]);
@@ -1199,5 +1206,5 @@ fn the_age_of_a_flapping_problem_counts_from_its_latest_return() {
     night.pass(MINUTE, &[parked("t/a")]);
     night.pass(2 * SECOND, &[]);
     night.pass(MINUTE, &[parked("t/a")]);
-    assert_eq!(night.state.list(night.now, |at| at).problems[0].since, returned);
+    assert_eq!(since(&night), returned);
 }
