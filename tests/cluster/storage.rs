@@ -80,6 +80,11 @@ fn has_large_file(site: &Example, host: &str) -> bool {
     site.bed.shell(host, &format!("test -e {DISK}/archive/large")).status.success()
 }
 
+fn serves_large_file(site: &Example) -> bool {
+    let read = format!("curl -sfm 5 -o /dev/null -r 0-100 http://{ADDRESS}:8080/large");
+    site.bed.shell("c1", &read).status.success()
+}
+
 fn wait_until_fill_is(site: &Example, condition: &str) {
     site.bed.wait(&format!("fill to be {condition}"), |_| {
         site.row(site.active(), "storage/fill").is_some_and(|row| row["condition"] == condition)
@@ -160,6 +165,43 @@ fn empty_disk(site: &Example, host: &str) {
     site.shell(host, &format!("cd {DISK}; until rm -rf ./*; do :; done"));
 }
 
+/// Deletes an acknowledged file as the example's page describes.
+fn delete_on_purpose(site: &Example) {
+    let file = format!("{DISK}/archive/obsolete");
+    site.shell("h1", &format!("echo old >{file}"));
+    site.bed.wait("the file to be copied", |bed| {
+        bed.shell("h2", &format!("test -e {file}")).status.success()
+    });
+    site.client_ok("h1", &["stop", "storage/fill"]);
+    for host in PAIR {
+        site.shell(host, &format!("rm {file}"));
+    }
+    site.client_ok("h1", &["start", "storage/fill"]);
+    wait_until_fill_is(site, "healthy");
+    for host in PAIR {
+        site.shell(host, &format!("test ! -e {file}"));
+    }
+}
+
+/// Gives the active host a small disk, and starts `fill` while that disk is full.
+fn use_up_the_disk(site: &Example) {
+    site.shell("h1", &format!("mount -t tmpfs -o size=100m tmpfs {DISK}"));
+    site.bed.wait("the new disk to serve old files", |_| {
+        has_large_file(site, "h1") && serves_large_file(site)
+    });
+    wait_until_fill_is(site, "healthy");
+    site.client_ok("h1", &["stop", "storage/fill"]);
+    site.shell("h1", &format!("cd {DISK}; rm fill.*; ! cat /dev/zero >ballast"));
+    site.client_ok("h1", &["start", "storage/fill"]);
+    let pid = site.pid("h1", "storage/fill");
+    wait_until_fill_is(site, "degraded");
+    site.bed.wait("the full disk to serve old files", |_| serves_large_file(site));
+
+    site.shell("h1", &format!("rm {DISK}/ballast"));
+    wait_until_fill_is(site, "healthy");
+    assert_eq!(site.pid("h1", "storage/fill"), pid, "the full disk made fill exit");
+}
+
 fn inject_faults(site: &Example, witness: &mut Witness) {
     let mut check = |fault: &str, inject: &dyn Fn(&Witness)| {
         witness.fault(fault, inject);
@@ -189,8 +231,7 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
     });
     check("the active host's disk is emptied", &|_| {
         empty_disk(site, "h1");
-        let read = format!("curl -sfm 5 -o /dev/null -r 0-100 http://{ADDRESS}:8080/large");
-        site.bed.wait("old files to be served", |bed| bed.shell("c1", &read).status.success());
+        site.bed.wait("old files to be served", |_| serves_large_file(site));
     });
     check("the standby boots without its disk, and gets a new one", &|_| {
         wait_for_failback(site);
@@ -215,6 +256,8 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
         site.mount_late(&["h1"], DISK);
         wait_for_failback(site);
     });
+    check("an operator deletes a file", &|_| delete_on_purpose(site));
+    check("the active host's disk is replaced, and runs full", &|_| use_up_the_disk(site));
     check("the tree is moved", &|_| {
         site.client_ok("h1", &["cluster", "move", "storage", "h2"]);
         site.wait_for_takeover("h1");
