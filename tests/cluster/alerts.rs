@@ -39,9 +39,7 @@ fn poison_the_queue(site: &Example) {
 fn fail_over_without_share(site: &Example) {
     let active = site.active();
     let standbys = others(active);
-    for host in &standbys {
-        site.reboot_without_mount(host);
-    }
+    site.reboot_standbys_without_share(active, "/srv/integral");
     site.bed.run(&["kill", active]);
     site.mount_late(&standbys, "/srv/integral");
     site.wait_for_takeover(active);

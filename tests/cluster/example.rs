@@ -75,6 +75,19 @@ impl Example {
         });
     }
 
+    /// Reboots both standbys without the share, and waits until the active host has a problem that
+    /// names it.
+    pub fn reboot_standbys_without_share(&self, active: &str, target: &str) {
+        for host in others(active) {
+            self.reboot_without_mount(host);
+        }
+        self.bed.wait("a problem that names the share", |_| {
+            self.row(active, self.group).is_some_and(|row| {
+                row["problems"].to_string().contains(&format!("{target} is not mounted"))
+            })
+        });
+    }
+
     /// Waits until a service on one of these hosts waits for `target`, checks that nothing was
     /// written there, and mounts it.
     pub fn mount_late(&self, hosts: &[&str], target: &str) {

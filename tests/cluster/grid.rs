@@ -75,9 +75,7 @@ fn every_saved_job_runs_under_each_fault() {
 
     let host = site.active();
     let standbys = others(host);
-    for standby in &standbys {
-        site.reboot_without_mount(standby);
-    }
+    site.reboot_standbys_without_share(host, "/srv/grid");
     let cut_power = |host: &str| {
         site.bed.run(&["kill", host]);
     };
