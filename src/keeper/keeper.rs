@@ -443,6 +443,12 @@ impl Keeper {
         }
     }
 
+    /// Closes everything except the starter. Its windows have more than a thousand descriptors,
+    /// which the exit of the process closes without a system call for each.
+    pub fn close_before_exit(self) {
+        std::mem::forget(self.starter);
+    }
+
     /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that
     /// hangs in exec would keep it open, and then the next descriptor that gets its number.
     pub fn move_above_windows(&self, fd: &mut OwnedFd) {

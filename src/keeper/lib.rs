@@ -184,7 +184,7 @@ fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
             let spares_leftovers = keeper.daemon.spares_leftovers;
             let is_by_command = keeper.shutdown.is_by_command;
             let requests = keeper.shutdown.requests;
-            drop(keeper);
+            keeper.close_before_exit();
 
             match (config.init, spares_leftovers) {
                 (true, false) => init::terminate_remaining(code, is_by_command, requests),
