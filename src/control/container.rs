@@ -26,7 +26,8 @@ pub(super) fn is_foreign_run_state(run: &Path) -> bool {
     if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return false;
     }
-    // The kernel lists only the locks of processes in this PID namespace.
+    // The kernel lists only the locks of processes in this PID namespace. It first waits for all
+    // CPUs, which takes 10 ms or more unless the list was read a moment ago.
     let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else {
         return false;
     };

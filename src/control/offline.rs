@@ -96,7 +96,7 @@ fn read_trees(
     if elsewhere && state.is_none() {
         return Vec::new();
     }
-    let trees = histories(&target::host(), state)
+    let trees = histories(&target::last_host(), state)
         .into_iter()
         .filter_map(|(_, kept)| Some(LastKnown::of(read(&kept)?, &kept)))
         .flatten();
@@ -228,11 +228,15 @@ fn read_not_running(
 ) -> Vec<LastKnown> {
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let is_side_note = state.is_none() && !running.is_empty();
-    let kept = if is_side_note { kept_without_waiting(host) } else { host.kept(state) };
-    let kept = kept.into_iter().filter(|(id, _)| !is_running(id));
+    let kept = if is_side_note {
+        kept_without_waiting(host, running)
+    } else {
+        kept_except(host, state, running)
+    };
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
     let trees = kept
-        .filter_map(|(_, kept)| Some(LastKnown::of(read(&kept, oldest)?, &kept)))
+        .into_values()
+        .filter_map(|kept| Some(LastKnown::of(read(&kept, oldest)?, &kept)))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
         .filter(|last| running.is_empty() || !last.is_invalid_in_running_daemon())
@@ -240,14 +244,24 @@ fn read_not_running(
     one_per_tree(trees)
 }
 
-/// Returns the stored data of all trees, or only their run states if the state directory hangs.
-/// That must not hold up an answer about the running trees.
-fn kept_without_waiting(host: &Host) -> BTreeMap<String, Kept> {
-    let Some(directory) = &host.state else { return host.kept(None) };
-    let whole = host.clone();
+/// Returns the stored data of the trees that are not `running`.
+fn kept_except(host: &Host, state: Option<&Path>, running: &[String]) -> BTreeMap<String, Kept> {
+    host.kept_where(state, |name| {
+        // The daemon of a subtree stores its data under a name such as `acs+logging`.
+        let id = name.split_once('+').map_or(name, |(id, _)| id);
+        !running.iter().any(|tree| format::is_within(tree, id))
+    })
+}
 
-    hang::within(directory, hang::CHECK_TIMEOUT, move |_| Ok(whole.kept(None)))
-        .unwrap_or_else(|_| Host { state: None, ..host.clone() }.kept(None))
+/// Like [`kept_except`], but returns only the run states if the state directory hangs. That must
+/// not hold up an answer about the running trees.
+fn kept_without_waiting(host: &Host, running: &[String]) -> BTreeMap<String, Kept> {
+    let Some(directory) = &host.state else { return kept_except(host, None, running) };
+    let whole = host.clone();
+    let ids = running.to_vec();
+
+    hang::within(directory, hang::CHECK_TIMEOUT, move |_| Ok(kept_except(&whole, None, &ids)))
+        .unwrap_or_else(|_| kept_except(&Host { state: None, ..host.clone() }, None, running))
 }
 
 /// Returns the rows of those trees that gave up, or whose woodward has died.

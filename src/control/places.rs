@@ -36,6 +36,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::container;
+use crate::runtime::changes::store;
 use crate::safe_path;
 use crate::settings::{self, Settings};
 use crate::util::atomic_file;
@@ -323,6 +324,16 @@ impl Host {
     /// Returns the stored data of current and past daemons, keyed by the ID of each daemon's first
     /// tree.
     pub fn kept(&self, state: Option<&Path>) -> BTreeMap<String, Kept> {
+        self.kept_where(state, |_| true)
+    }
+
+    /// Like [`Host::kept`], for the IDs that `is_wanted` accepts. This is much faster than
+    /// filtering the result, because finding the container of a live keeper takes 10 ms or more.
+    pub(crate) fn kept_where(
+        &self,
+        state: Option<&Path>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> BTreeMap<String, Kept> {
         let mut found: BTreeMap<String, Kept> = BTreeMap::new();
         let name = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
 
@@ -332,7 +343,11 @@ impl Host {
         };
         for dir in histories {
             let history = if below.is_empty() { dir.clone() } else { dir.join(below) };
-            if let Some(id) = name(&dir).filter(|_| history.is_dir()) {
+            if let Some(id) = name(&dir)
+                && id != store::IN_STATE
+                && is_wanted(&id)
+                && history.is_dir()
+            {
                 found.entry(id).or_default().history = Some(history);
             }
         }
@@ -347,9 +362,12 @@ impl Host {
         });
         for dir in runs {
             let run = if below.is_empty() { dir.clone() } else { dir.join(below) };
-            let Some(name) = name(&dir).filter(|_| run.join("facts").exists()) else { continue };
+            let Some(name) = name(&dir) else { continue };
             let id = name.split(DUPLICATE_SEPARATOR).next().unwrap_or_default().to_owned();
-            if !container::is_foreign_run_state(&run) {
+            if is_wanted(&id)
+                && run.join("facts").exists()
+                && !container::is_foreign_run_state(&run)
+            {
                 found.entry(id).or_default().run.get_or_insert(run);
             }
         }
@@ -481,6 +499,12 @@ fn fallback_dirs(uid: u32) -> impl Iterator<Item = PathBuf> {
     SHARED.into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
 }
 
+/// Returns the user who has `dir` among their [`fallback_dirs`].
+fn user_of_fallback_dir(dir: &Path) -> Option<u32> {
+    let uid = dir.file_name()?.to_str()?.strip_prefix("woodward-")?.parse().ok()?;
+    fallback_dirs(uid).any(|fallback| fallback == dir).then_some(uid)
+}
+
 /// Returns whether `file` is in `dir`, under whichever name.
 fn is_in(file: &Path, dir: &Path) -> bool {
     let id = |dir: &Path| fs::metadata(dir).ok().map(|meta| (meta.dev(), meta.ino()));
@@ -533,9 +557,8 @@ pub fn sockets(dir: &Path) -> Vec<PathBuf> {
 /// init's user can replace a socket there with a link at any time, so only the connection shows
 /// where it has led.
 pub(crate) fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S> {
-    let init = geteuid().is_root().then(container::init_user).flatten();
-    let Some(init) = init.filter(|uid| fallback_dirs(*uid).any(|dir| socket.starts_with(dir)))
-    else {
+    let is_init = |uid: &u32| geteuid().is_root() && container::init_user() == Some(*uid);
+    let Some(init) = socket.ancestors().find_map(user_of_fallback_dir).filter(is_init) else {
         return Ok(stream);
     };
     match getsockopt(&stream, PeerCredentials)?.uid() {

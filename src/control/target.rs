@@ -1,16 +1,20 @@
 //! Selects the daemons that a command talks to.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 use crate::control::client::{self, Client};
 use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::settings::{self, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sync::Locked;
 
 /// The directory of the sockets that `-H` forwards from other hosts.
 static REDIRECTION: OnceLock<Host> = OnceLock::new();
+
+/// The latest result of [`host`].
+static LAST_HOST: Mutex<Option<Host>> = Mutex::new(None);
 
 /// Makes this process find its daemons in `places` only.
 #[cfg(feature = "full")]
@@ -62,7 +66,7 @@ impl Target {
     /// only while a woodward runs.
     pub(crate) fn is_elsewhere(&self) -> bool {
         let is_any_running = || {
-            host()
+            last_host()
                 .kept(None)
                 .into_values()
                 .any(|kept| kept.run.as_deref().is_some_and(super::container::has_keeper))
@@ -96,7 +100,16 @@ pub fn host() -> Host {
         },
         |loaded| loaded.settings,
     );
-    Host::here(&settings)
+    let host = Host::here(&settings);
+    *LAST_HOST.locked() = Some(host.clone());
+    host
+}
+
+/// Like [`host`], but does not read the settings again. A command that has looked for daemons uses
+/// this to look for histories in the same places.
+pub(crate) fn last_host() -> Host {
+    let last = LAST_HOST.locked().clone();
+    redirection().or(last).unwrap_or_else(host)
 }
 
 /// Warns about daemons that do not respond, for a command that covers all daemons. `what` states

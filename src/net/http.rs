@@ -5,7 +5,7 @@
 //! unknown.
 //!
 //! Every client that uses hyper is set up here: [`Connection`] for etcd and webhooks,
-//! [`request_once`] for a daemon's control socket, and [`tunnel`] for proxies.
+//! [`DaemonConnection`] for a daemon's control socket, and [`tunnel`] for proxies.
 
 use std::fmt;
 use std::io;
@@ -246,25 +246,41 @@ async fn handshake(
     Ok((sender, driver))
 }
 
-/// Sends a request without a body on a stream that leads to a daemon, and returns when the response
-/// head has arrived. The stream is closed when the response has been read or dropped.
-pub(crate) async fn request_once(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    method: Method,
-    uri: Uri,
-    headers: &[(&'static str, &'static str)],
-) -> hyper::Result<Response<Incoming>> {
-    let mut request = Request::new(Full::default());
-    *request.method_mut() = method;
-    *request.uri_mut() = uri;
-    request.headers_mut().insert(header::HOST, HeaderValue::from_static("w"));
-    for &(name, value) in headers {
-        request.headers_mut().insert(name, HeaderValue::from_static(value));
+/// A connection to a daemon. After it is dropped, its stream is closed as soon as the last response
+/// has been read or dropped.
+pub(crate) struct DaemonConnection {
+    sender: SendRequest<Full<Bytes>>,
+}
+
+impl DaemonConnection {
+    /// Starts HTTP on a stream that leads to a daemon.
+    pub(crate) async fn over(stream: impl Stream + 'static) -> hyper::Result<DaemonConnection> {
+        let stream: Box<dyn Stream> = Box::new(stream);
+        let (sender, _) = handshake(&Builder::new(), stream).await?;
+        Ok(DaemonConnection { sender })
     }
 
-    let stream: Box<dyn Stream> = Box::new(stream);
-    let (mut sender, _) = handshake(&Builder::new(), stream).await?;
-    sender.send_request(request).await
+    /// Waits until another request can be sent. Returns false if the connection has closed.
+    pub(crate) async fn ready(&mut self) -> bool {
+        self.sender.ready().await.is_ok()
+    }
+
+    /// Sends a request without a body, and returns when the response head has arrived.
+    pub(crate) async fn request(
+        &mut self,
+        method: Method,
+        uri: Uri,
+        headers: &[(&'static str, &'static str)],
+    ) -> hyper::Result<Response<Incoming>> {
+        let mut request = Request::new(Full::default());
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        request.headers_mut().insert(header::HOST, HeaderValue::from_static("w"));
+        for &(name, value) in headers {
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        self.sender.send_request(request).await
+    }
 }
 
 /// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the

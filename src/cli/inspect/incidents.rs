@@ -109,7 +109,7 @@ fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Fai
         return Err(offline::with_history_hint(failure, state, has_socket));
     }
     let mut found = Vec::new();
-    for (name, kept) in offline::histories(&target::host(), state) {
+    for (name, kept) in offline::histories(&target::last_host(), state) {
         match incidents::of_history(kept.history.as_deref(), kept.run.as_deref(), query) {
             Ok(incidents) => found.push(incidents),
             Err(error) => {

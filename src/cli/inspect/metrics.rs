@@ -48,10 +48,10 @@ fn print(args: &Args) -> Result<Code, Failure> {
     let units =
         if args.target.has_explicit_socket() { None } else { UnitServer::start(&host, false)? };
     let client = match &units {
-        Some(units) => Client::find(None, &units.add_to(&host)).map_err(Failure::from),
-        None => args.target.client(),
+        Some(units) => Client::find(None, &units.add_to(&host)),
+        None => Client::find(args.target.socket().as_deref(), &host),
     };
-    let client = match client {
+    let client = match client.map_err(Failure::from) {
         Ok(client) => client,
         Err(failure) => {
             let failed = failed_trees(&[]);

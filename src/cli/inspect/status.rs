@@ -301,7 +301,7 @@ fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown>
         return Vec::new();
     }
     let mut trees =
-        offline::not_running(&target::host(), args.state.as_deref(), is_elsewhere, running);
+        offline::not_running(&target::last_host(), args.state.as_deref(), is_elsewhere, running);
     trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
     trees
 }

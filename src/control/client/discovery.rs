@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::request::{RequestError, TIMEOUT, fetch, get, parse, replaceable_daemon_pid};
+use super::Connections;
+use super::request::{RequestError, get, parse, replaceable_daemon_pid};
 use crate::control::message::{Daemon, Problem};
 use crate::control::places::Host;
 use crate::util::report::Code;
@@ -84,9 +85,10 @@ pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, P
 
 /// Like [`find`], but also returns the error for daemons that did not respond.
 pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
+    let connections = Connections::default();
     let found = match socket {
-        Some(socket) => discover_one(socket).await,
-        None => discover_all(host).await,
+        Some(socket) => discover_one(socket, &connections).await,
+        None => discover_all(host, &connections).await,
     };
     found.map(|(answers, _)| answers)
 }
@@ -96,9 +98,8 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
 pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     let mut there = Vec::new();
     let mut away = Vec::new();
-    for (socket, answer) in
-        identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await
-    {
+    let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
+    for (socket, answer) in identify_all(sockets, &Connections::default()).await {
         match answer {
             Ok((endpoint, _)) => there.push(endpoint),
             Err(miss) => away.push(miss.into_problem(&socket)),
@@ -124,18 +125,25 @@ pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
 }
 
 /// Queries one socket for its trees.
-pub(super) async fn discover_one(socket: &Path) -> Result<(Answers, DetailsBySocket), Problem> {
-    let (endpoint, details) = identify(socket).await.map_err(|miss| miss.into_problem(socket))?;
+pub(super) async fn discover_one(
+    socket: &Path,
+    connections: &Connections,
+) -> Result<(Answers, DetailsBySocket), Problem> {
+    let (endpoint, details) =
+        identify(socket, connections).await.map_err(|miss| miss.into_problem(socket))?;
     Ok((Answers { endpoints: vec![endpoint], silent: None }, [(socket.to_owned(), details)].into()))
 }
 
 /// Queries every socket of the host for its trees.
-pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem> {
+pub(super) async fn discover_all(
+    host: &Host,
+    connections: &Connections,
+) -> Result<(Answers, DetailsBySocket), Problem> {
     let mut all_details = DetailsBySocket::new();
     let mut endpoints: Vec<Endpoint> = Vec::new();
     let mut others = Vec::new();
     let mut silent = Vec::new();
-    for (socket, answer) in identify_all(host.sockets()).await {
+    for (socket, answer) in identify_all(host.sockets(), connections).await {
         match answer {
             Ok((endpoint, details)) => {
                 endpoints.push(endpoint);
@@ -199,8 +207,13 @@ pub fn together(problems: Vec<Problem>) -> Option<Problem> {
 
 async fn identify_all(
     sockets: Vec<PathBuf>,
+    connections: &Connections,
 ) -> Vec<(PathBuf, Result<(Endpoint, Details), RequestError>)> {
-    query_concurrently(sockets, |socket| async move { identify(&socket).await }).await
+    let ask = |socket: PathBuf| {
+        let connections = connections.clone();
+        async move { identify(&socket, &connections).await }
+    };
+    query_concurrently(sockets, ask).await
 }
 
 /// Queries all sockets concurrently, and returns the results in the same order. Once one daemon has
@@ -247,8 +260,11 @@ async fn query_concurrently<
     all
 }
 
-async fn identify(socket: &Path) -> Result<(Endpoint, Details), RequestError> {
-    let body = fetch(TIMEOUT, Method::GET, socket, "/v1").await?;
+async fn identify(
+    socket: &Path,
+    connections: &Connections,
+) -> Result<(Endpoint, Details), RequestError> {
+    let body = connections.fetch(socket, "/v1").await?;
     Ok((
         Endpoint { socket: socket.to_owned(), daemon: parse(&body)? },
         parse(&body).unwrap_or_default(),

@@ -4,8 +4,10 @@
 //! directories and in `/run/woodward` is queried for its trees, and the PATH argument selects the
 //! daemon. The methods of [`Client`] block, and drive the connections on a single-threaded runtime.
 //! They are built on the async functions in `discovery`, which finds the daemons, and in `request`,
-//! which talks to one daemon. `routes` has every request with the type of its response.
+//! which talks to one daemon. `routes` has every request with the type of its response, and
+//! `connections` lets consecutive queries share a connection.
 
+mod connections;
 mod discovery;
 mod request;
 pub(crate) mod routes;
@@ -29,13 +31,13 @@ use crate::record::analysis::condition::{Condition, Report};
 use crate::record::analysis::problems::ProblemList;
 use crate::util::report::Code;
 use crate::util::task::spawn;
+pub(crate) use connections::Connections;
 pub use discovery::{Answers, Endpoint, ask_all, find, hear, look, together};
 use discovery::{DetailsBySocket, discover_all, discover_one};
 pub(crate) use request::{REQUESTER_VARIABLE, with_requester};
 #[cfg(feature = "full")]
 pub(crate) use request::{act_for, replaceable_daemon_pid};
 pub use request::{ask, encode, follow, lines, open, silent};
-use request::{fetch, parse};
 use routes::{Lines, Route};
 
 /// The exit code for a usage error, which a daemon also returns if it does not have the requested
@@ -48,6 +50,7 @@ pub struct Client {
     endpoints: Vec<Endpoint>,
     silent: Option<Problem>,
     details: DetailsBySocket,
+    connections: Connections,
 }
 
 impl Client {
@@ -56,27 +59,30 @@ impl Client {
     pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
         match socket {
             Some(socket) => Client::at(socket),
-            None => Client::with(discover_all(host)),
+            None => Client::with(async |connections| discover_all(host, connections).await),
         }
     }
 
     /// Returns a client for the daemon at `socket`. Fails if it does not respond.
     pub(crate) fn at(socket: &Path) -> Result<Client, Problem> {
-        Client::with(discover_one(socket))
+        Client::with(async |connections| discover_one(socket, connections).await)
     }
 
     fn with(
-        discovery: impl Future<Output = Result<(Answers, DetailsBySocket), Problem>>,
+        discover: impl AsyncFnOnce(&Connections) -> Result<(Answers, DetailsBySocket), Problem>,
     ) -> Result<Client, Problem> {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| {
             Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}"))
         })?;
-        let (Answers { endpoints, silent }, details) = runtime.block_on(discovery)?;
-        Ok(Client { runtime, endpoints, silent, details })
+        let connections = Connections::default();
+        let (Answers { endpoints, silent }, details) = runtime.block_on(discover(&connections))?;
+        Ok(Client { runtime, endpoints, silent, details, connections })
     }
 
     /// Runs a future, such as [`ask`] or [`open`], to completion on the client's runtime.
     pub fn wait<F: Future>(&self, asks: F) -> F::Output {
+        // The future opens its own connections, and may run for a long time.
+        self.connections.close();
         self.runtime.block_on(asks)
     }
 
@@ -285,8 +291,11 @@ impl Client {
         socket: &Path,
         uri: &str,
     ) -> Result<T, Problem> {
-        let body = self.runtime.block_on(fetch(request::TIMEOUT, method, socket, uri));
-        body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
+        if method == Method::GET {
+            self.runtime.block_on(self.connections.get(socket, uri))
+        } else {
+            self.wait(ask(method, socket, uri))
+        }
     }
 
     /// Sends requests to several daemons at once, and calls `line` for each JSON line of their
@@ -363,7 +372,7 @@ impl Client {
             Ok(())
         };
 
-        self.runtime.block_on(async { timeout(time, streaming).await.ok() })
+        self.wait(async { timeout(time, streaming).await.ok() })
     }
 
     /// Sleeps for `time`, for use between polls.

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::control::compat;
 use crate::control::message::Problem;
 use crate::control::places::check_listener;
-use crate::control::transport::{self, Incoming, TransportError};
+use crate::control::transport::{self, Connection, Incoming, TransportError};
 use crate::os;
 use crate::util::report::Code;
 use crate::util::values::durations;
@@ -215,8 +215,16 @@ pub(super) async fn fetch(
     socket: &Path,
     uri: &str,
 ) -> Result<Vec<u8>, RequestError> {
-    let answer = async { read_body(send(method, socket, uri).await?).await };
-    match timeout(time, answer).await {
+    within(time, socket, async { read_body(send(method, socket, uri).await?).await }).await
+}
+
+/// Runs an exchange with the daemon at `socket`, and fails if it takes longer than `time`.
+pub(super) async fn within(
+    time: Duration,
+    socket: &Path,
+    exchange: impl Future<Output = Result<Vec<u8>, RequestError>>,
+) -> Result<Vec<u8>, RequestError> {
+    match timeout(time, exchange).await {
         Ok(answer) => answer,
         Err(_) => {
             wake_keeper_of_killed_daemon(socket).await;
@@ -260,7 +268,7 @@ async fn forward_lines(
     Ok(())
 }
 
-async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError> {
+pub(super) async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError> {
     let mut body = response.into_body();
     let mut bytes = Vec::new();
     while let Some(data) = transport::next_chunk(&mut body).await? {
@@ -289,12 +297,20 @@ async fn send_as_is(
     socket: &Path,
     uri: &str,
 ) -> Result<Response<Incoming>, RequestError> {
-    if let Err(exceeded) = crate::util::input::limits::REQUEST_URL.check(uri.len()) {
-        return Err(RequestError::Refused(Problem::with_code(
-            Code::Usage,
-            format!("cannot send the request: {exceeded}"),
-        )));
-    }
+    check_length(uri)?;
+    send_on(&mut connect(socket).await?, method, uri).await
+}
+
+/// Fails if a daemon would not accept a URI of this length.
+pub(super) fn check_length(uri: &str) -> Result<(), RequestError> {
+    crate::util::input::limits::REQUEST_URL.check(uri.len()).map_err(|exceeded| {
+        let error = format!("cannot send the request: {exceeded}");
+        RequestError::Refused(Problem::with_code(Code::Usage, error))
+    })
+}
+
+/// Opens a connection to the daemon at `socket`.
+pub(super) async fn connect(socket: &Path) -> Result<Connection, RequestError> {
     let stream = loop {
         match UnixStream::connect(socket).await.and_then(|stream| check_listener(socket, stream)) {
             // The daemon's listen backlog is full, because it has not accepted connections for a
@@ -303,7 +319,16 @@ async fn send_as_is(
             connected => break connected.map_err(RequestError::Connect)?,
         }
     };
-    let response = transport::send(stream, method, uri).await?;
+    Ok(Connection::over(stream).await?)
+}
+
+/// Sends one request on `connection`. An unsuccessful response is turned into its [`Problem`].
+pub(super) async fn send_on(
+    connection: &mut Connection,
+    method: Method,
+    uri: &str,
+) -> Result<Response<Incoming>, RequestError> {
+    let response = connection.send(method, uri).await?;
     if response.status().is_success() {
         return Ok(response);
     }

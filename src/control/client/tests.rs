@@ -18,6 +18,7 @@ fn an_unknown_path_reports_the_unresponsive_daemon() {
         endpoints: Vec::new(),
         silent: Some(silent.clone()),
         details: BTreeMap::new(),
+        connections: Connections::default(),
     };
     assert_eq!(client.locate("acs").unwrap_err(), silent);
 }
@@ -50,6 +51,7 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         endpoints: vec![Endpoint { socket, daemon }],
         silent,
         details: BTreeMap::new(),
+        connections: Connections::default(),
     };
 
     let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);

@@ -26,7 +26,7 @@ use crate::control::json_lines_response;
 use crate::control::message::Problem;
 use crate::control::params::KEEP_WAITING;
 use crate::control::places::Host;
-use crate::net::http::request_once;
+use crate::net::http::DaemonConnection;
 use crate::net::server::serve_client;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
@@ -255,11 +255,12 @@ impl Forwarded {
         let uri = uri.parse::<Uri>().map_err(|error| failed(&error))?;
         // The names of failover groups are the same on every node, and stay as they are.
         let prefix = if uri.path().starts_with("/v1/cluster") { String::new() } else { prefix };
-        let (head, mut body) =
-            request_once(channel, request.method, uri, &[(KEEP_WAITING, "true")])
-                .await
-                .map_err(|error| failed(&error))?
-                .into_parts();
+        let mut daemon = DaemonConnection::over(channel).await.map_err(|error| failed(&error))?;
+        let (head, mut body) = daemon
+            .request(request.method, uri, &[(KEEP_WAITING, "true")])
+            .await
+            .map_err(|error| failed(&error))?
+            .into_parts();
 
         let (lines, mut response) = json_lines_response();
         *response.status_mut() = head.status;

@@ -1,4 +1,4 @@
-//! Sends a request with hyper.
+//! Sends requests with hyper.
 
 use bytes::Bytes;
 use http::{Method, Response, Uri};
@@ -8,18 +8,34 @@ use tokio::net::UnixStream;
 
 use super::TransportError;
 use crate::control::params::KEEP_WAITING;
-use crate::net::http::request_once;
+use crate::net::http::DaemonConnection;
 
-/// Sends a request without a body, and returns the response as soon as its headers have arrived.
-pub async fn send(
-    stream: UnixStream,
-    method: Method,
-    uri: &str,
-) -> Result<Response<Incoming>, TransportError> {
-    let uri = uri.parse::<Uri>().map_err(|error| TransportError::Invalid(error.to_string()))?;
-    let mut headers = vec![(KEEP_WAITING, "true")];
-    headers.extend(crate::control::rpc::authorization().map(|value| ("authorization", value)));
-    request_once(stream, method, uri, &headers).await.map_err(classify_error)
+/// A connection to a daemon. A response can still be read after the connection is dropped.
+pub struct Connection(DaemonConnection);
+
+impl Connection {
+    /// Starts HTTP on `stream`.
+    pub async fn over(stream: UnixStream) -> Result<Connection, TransportError> {
+        DaemonConnection::over(stream).await.map(Connection).map_err(classify_error)
+    }
+
+    /// Returns whether another request can be sent, as far as this side knows.
+    pub async fn is_open(&mut self) -> bool {
+        self.0.ready().await
+    }
+
+    /// Sends a request without a body, and returns the response as soon as its headers have
+    /// arrived.
+    pub async fn send(
+        &mut self,
+        method: Method,
+        uri: &str,
+    ) -> Result<Response<Incoming>, TransportError> {
+        let uri = uri.parse::<Uri>().map_err(|error| TransportError::Invalid(error.to_string()))?;
+        let mut headers = vec![(KEEP_WAITING, "true")];
+        headers.extend(crate::control::rpc::authorization().map(|value| ("authorization", value)));
+        self.0.request(method, uri, &headers).await.map_err(classify_error)
+    }
 }
 
 /// Returns the next piece of a response body, or `None` at its end.

@@ -1,5 +1,5 @@
-//! The client's side of one HTTP exchange. The full build uses hyper. The small build has a minimal
-//! client with the same interface.
+//! The client's side of an HTTP connection. The full build uses hyper. The small build has a
+//! minimal client with the same interface.
 
 #[cfg(feature = "full")]
 mod full;
@@ -7,9 +7,9 @@ mod full;
 mod small;
 
 #[cfg(feature = "full")]
-pub use full::{Incoming, next_chunk, send};
+pub use full::{Connection, Incoming, next_chunk};
 #[cfg(not(feature = "full"))]
-pub use small::{Incoming, next_chunk, send};
+pub use small::{Connection, Incoming, next_chunk};
 
 /// Why an exchange failed.
 #[derive(Debug, PartialEq)]

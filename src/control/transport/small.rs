@@ -33,8 +33,32 @@ fn invalid(what: &str) -> TransportError {
     TransportError::Invalid(format!("invalid HTTP {what}"))
 }
 
-/// Sends a request without a body, and returns the response as soon as its headers have arrived.
-pub async fn send(
+/// A connection to a daemon. It carries only one request, as the small build's server expects.
+pub struct Connection(Option<UnixStream>);
+
+impl Connection {
+    /// Starts HTTP on `stream`.
+    pub async fn over(stream: UnixStream) -> Result<Connection, TransportError> {
+        Ok(Connection(Some(stream)))
+    }
+
+    /// Returns whether a request can be sent.
+    pub async fn is_open(&mut self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Sends a request without a body, and returns the response as soon as its headers have
+    /// arrived.
+    pub async fn send(
+        &mut self,
+        method: Method,
+        uri: &str,
+    ) -> Result<Response<Incoming>, TransportError> {
+        exchange(self.0.take().ok_or(TransportError::Disconnected)?, method, uri).await
+    }
+}
+
+async fn exchange(
     mut stream: UnixStream,
     method: Method,
     uri: &str,
@@ -112,7 +136,9 @@ mod tests {
         let (client, mut server) = UnixStream::pair().unwrap();
         server.write_all(response.as_bytes()).await.unwrap();
         server.shutdown().await.unwrap();
-        let response = send(client, Method::GET, "/v1").await?;
+        let mut connection = Connection::over(client).await?;
+        let response = connection.send(Method::GET, "/v1").await?;
+        assert!(!connection.is_open().await);
         let status = response.status().as_u16();
         let mut body = response.into_body();
         let mut text = String::new();

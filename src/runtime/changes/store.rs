@@ -43,6 +43,8 @@ pub(in crate::runtime) use snapshot::{Snapshot, digest_of, format_vars};
 const MACHINE: &str = "changes.json";
 const INDEX: &str = "index.json";
 const IN_RUN: &str = "revisions";
+/// The directory of the revisions, beside the histories in the state directory.
+pub(crate) const IN_STATE: &str = ".revisions";
 
 /// The directories in which revisions are stored. It is cheap to clone.
 #[derive(Clone, Default)]
@@ -112,7 +114,7 @@ pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
 
 /// Returns the directory in which the revisions of a tree or subtree are stored for the next boot.
 pub(crate) fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
-    state.join(".revisions").join(directory_name(tree))
+    state.join(IN_STATE).join(directory_name(tree))
 }
 
 /// Removes the secrets from the revisions in a run state.

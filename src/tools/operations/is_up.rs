@@ -168,7 +168,7 @@ impl Progress {
 fn failed_since_boot(target: &Target, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
     let mut trees =
-        offline::not_running(&target::host(), state, target.has_explicit_socket(), running);
+        offline::not_running(&target::last_host(), state, target.has_explicit_socket(), running);
     let has_observed_end = |last: &LastKnown| last.end_event().is_some() || last.has_run_state;
     trees.retain(|last| last.last_seen >= booted && last.is_lost() && has_observed_end(last));
     trees

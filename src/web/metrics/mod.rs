@@ -12,7 +12,6 @@ mod write;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -20,7 +19,7 @@ use super::is_unsupported;
 use super::problems::{AllProblems, InTree};
 use crate::alert::ChannelStatus;
 use crate::cluster::survival::Answer;
-use crate::control::client::{self, Answers, Endpoint};
+use crate::control::client::{self, Answers, Connections, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::{Part, Seen};
 use crate::control::message::{Daemon, Problem};
@@ -73,16 +72,19 @@ pub struct DaemonAnswer {
 
 /// Queries one daemon for all data that the metrics need.
 pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
-    let report = client::ask(Method::GET, &endpoint.socket, "/v1/status").await?;
-    let problems = client::ask(Method::GET, &endpoint.socket, "/v1/problems").await;
+    let connections = Connections::default();
+    let report = connections.get(&endpoint.socket, "/v1/status").await?;
+    let problems = connections.get(&endpoint.socket, "/v1/problems").await;
     Ok(DaemonAnswer {
         daemon: endpoint.daemon.clone(),
         problems: AllProblems::of_daemon(endpoint, problems, &report)?,
         report,
-        usage: query_optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
-        cluster: query_optional(endpoint, "/v1/cluster").await?,
-        revisions: query_optional(endpoint, "/v1/revisions").await?.unwrap_or_default(),
-        channels: query_optional(endpoint, "/v1/alerts").await?.unwrap_or_default(),
+        usage: query_optional(&connections, endpoint, "/v1/usage").await?.unwrap_or_default(),
+        cluster: query_optional(&connections, endpoint, "/v1/cluster").await?,
+        revisions: query_optional(&connections, endpoint, "/v1/revisions")
+            .await?
+            .unwrap_or_default(),
+        channels: query_optional(&connections, endpoint, "/v1/alerts").await?.unwrap_or_default(),
     })
 }
 
@@ -117,10 +119,11 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
 
 /// Queries an endpoint that not every daemon supports.
 async fn query_optional<T: DeserializeOwned>(
+    connections: &Connections,
     endpoint: &Endpoint,
     uri: &str,
 ) -> Result<Option<T>, Problem> {
-    match client::ask(Method::GET, &endpoint.socket, uri).await {
+    match connections.get(&endpoint.socket, uri).await {
         Ok(found) => Ok(Some(found)),
         Err(problem) if is_unsupported(&problem) => Ok(None),
         Err(problem) => Err(problem),

@@ -267,7 +267,7 @@ fn path_list(paths: &[String]) -> Option<String> {
 
 /// Shows stored output without a daemon.
 fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
-    let host = crate::control::target::host();
+    let host = crate::control::target::last_host();
     let (stores, lines) = stored_output::find(&host, args.state.as_deref(), &known, paths);
     let search = Search::new(filter, &stores, lines, || {
         known.into_iter().map(|last| last.all_events).collect()
