@@ -239,3 +239,21 @@ fn a_service_with_the_name_of_its_project_gets_a_note() {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(text.contains("wiki/wiki"), "{text}");
 }
+
+#[test]
+fn a_container_needs_the_owner_of_its_network_and_volumes_even_if_that_is_not_required() {
+    let text = "services:
+  web:
+    image: a
+    network_mode: service:vpn
+    volumes_from: [data]
+    depends_on:
+      vpn: {condition: service_started, required: false}
+      data: {condition: service_started, required: false}
+  vpn: {image: b}
+  data: {image: c}";
+    let tree = import(&Bed::new(), text, "docker").expect("the file is valid").text;
+
+    assert!(tree.contains("\nafter = [\"vpn\", \"data\"]\n"), "{tree}");
+    assert!(!tree.contains("optional_after"), "{tree}");
+}

@@ -67,21 +67,27 @@ impl<'a> Service<'a> {
         if !self.is_container() {
             return all;
         }
-        let mounted = yaml
-            .texts_of("volumes_from")
-            .into_iter()
-            .filter(|from| !from.starts_with("container:"));
-        let mounted =
-            mounted.filter_map(|from| from.trim_start_matches("service:").split(':').next());
-        let shared =
-            ["network_mode", "pid", "ipc"].map(|key| yaml.text_of(key)?.strip_prefix("service:"));
         let linked = self.links().into_iter().map(|(name, _)| name);
-        for name in linked.chain(mounted).chain(shared.into_iter().flatten()) {
+        for name in linked.chain(self.shares_with()) {
             if all.iter().all(|(known, _)| *known != name) {
                 all.push((name, Condition::Started));
             }
         }
         all
+    }
+
+    /// Returns the services whose volumes or namespaces this one uses.
+    fn shares_with(&self) -> Vec<&'a str> {
+        let mounted = self
+            .yaml
+            .texts_of("volumes_from")
+            .into_iter()
+            .filter(|from| !from.starts_with("container:"))
+            .filter_map(|from| from.trim_start_matches("service:").split(':').next());
+        let joined = ["network_mode", "pid", "ipc"]
+            .map(|key| self.yaml.text_of(key)?.strip_prefix("service:"));
+
+        mounted.chain(joined.into_iter().flatten()).collect()
     }
 
     /// Returns the linked services, each with its alias.
@@ -204,6 +210,8 @@ impl<'a> Project<'a> {
 
             // `optional_after` would wait for a one-shot for only a minute.
             let is_oneshot = self.awaited.contains(&(name, Condition::Completed));
+            // A container cannot start without the one whose volumes or namespaces it uses.
+            let is_shared = service.shares_with().contains(&name);
             let other = self.service(name).filter(|other| !is_optional || self.is_enabled(other));
             match (&other, given.filter(|_| is_optional)) {
                 (None, None) => {
@@ -221,6 +229,10 @@ impl<'a> Project<'a> {
                     let why = "the dependency is a one-shot, so this service waits for it even if it fails";
                     self.report.ignore(given, &path, "required", why);
                 }
+                (Some(_), Some(given)) if is_shared => {
+                    let why = "this service uses the dependency's volumes or namespaces, so it waits for it even if it fails";
+                    self.report.ignore(given, &path, "required", why);
+                }
                 (Some(_), Some(given)) if condition == Condition::Healthy => {
                     let why = "this service waits for the dependency to become healthy for at most a minute";
                     self.report.ignore(given, &path, "required", why);
@@ -228,8 +240,8 @@ impl<'a> Project<'a> {
                 (Some(_), _) => {}
             }
 
-            let key =
-                if is_optional && !is_oneshot { &mut node.optional_after } else { &mut node.after };
+            let is_needed = !is_optional || is_oneshot || is_shared;
+            let key = if is_needed { &mut node.after } else { &mut node.optional_after };
             key.extend(other.iter().flat_map(|other| self.replica_ids(other)));
         }
     }
