@@ -410,9 +410,9 @@ fn a_tree_that_keeps_giving_up_is_announced_once_even_after_an_outage_of_the_cha
     assert_eq!(hook.bodies.try_iter().collect::<Vec<_>>(), [""; 0]);
 }
 
-#[test]
-fn the_stop_of_a_dependency_ends_a_crash_loop_and_the_repair_sends_no_alert() {
-    let hook = Hook::start();
+/// Runs a tree in which `t/mount/axis` depends on `t/timing`, and crashes while the file `fault`
+/// exists. Returns during a backoff after the alert.
+fn crash_loop_with_a_dependency(hook: &Hook) -> Bed {
     let tree = r#"id = "t"
 order = "dependencies"
 [[child]]
@@ -432,6 +432,25 @@ command = ["sh", "-c", "[ ! -e fault ] && exec sleep 1000; sleep 0.2; exit 1"]
     bed.run(&["tree.toml"]);
     hook.message("t/mount/axis keeps crashing");
     bed.wait("a backoff", |bed| bed.state("t/mount/axis") == "backoff");
+    bed
+}
+
+#[test]
+fn the_start_of_a_running_dependency_is_not_a_repair() {
+    let hook = Hook::start();
+    let bed = crash_loop_with_a_dependency(&hook);
+    std::fs::remove_file(bed.path().join("fault")).expect("the file exists");
+    bed.client_ok(&["start", "timing"]);
+
+    bed.wait("the restart", |bed| bed.state("t/mount/axis") == "up");
+    assert_eq!(bed.row("t/mount/axis")["condition"], "degraded");
+    bed.stop();
+}
+
+#[test]
+fn the_stop_of_a_dependency_ends_a_crash_loop_and_the_repair_sends_no_alert() {
+    let hook = Hook::start();
+    let bed = crash_loop_with_a_dependency(&hook);
     bed.client_ok(&["stop", "timing"]);
 
     let end = hook.message("t/mount/axis stays down because t/timing was stopped");

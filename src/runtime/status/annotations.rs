@@ -147,6 +147,10 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
     Some(if is_service { end } else { RunEnd::Harmless })
 }
 
+fn is_up(path: &str, engine: &Engine) -> bool {
+    engine.find(path).and_then(|id| engine.row(id)).is_some_and(|row| row.state == State::Up)
+}
+
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(in crate::runtime) fn update(
@@ -299,6 +303,8 @@ impl Annotations {
         match fact.what {
             // Nothing waits for the run of a job, and each run has its own result.
             _ if is_job => {}
+            // A script may start a running service again and again, which repairs nothing.
+            What::StartedByHand if is_up(path, known.engine) => {}
             What::StoppedByHand | What::StartedByHand | What::Released => {
                 self.note_plan(path, known.now)
             }
@@ -328,7 +334,7 @@ impl Annotations {
         let is_repaired = ChildPath::new(path).with_ancestors().any(is_planned)
             || engine.relies_on(id).into_iter().any(|other| is_planned(&engine.path(other)));
         // A child that an earlier daemon has started may be running already.
-        if !is_repaired || engine.row(id).is_some_and(|row| row.state == State::Up) {
+        if !is_repaired || is_up(path, engine) {
             return;
         }
 
