@@ -150,6 +150,27 @@ fn a_failed_job_stays_failed_until_it_succeeds_and_sends_alerts() {
 }
 
 #[test]
+fn an_alert_unit_waits_for_a_delivery_that_sendmail_has_left_running() {
+    let bed = Systemd::with(TREE, |_, _| {});
+    // Like Exim with a slow relay, it delivers from a process that has its own session.
+    bed.sh(r#"cat >/opt/sendmail <<'END'
+#!/bin/sh
+cat >/run/queued-$$
+env -i setsid /bin/sh -c "/bin/sleep 2; /bin/cat /run/queued-$$ >>/run/delivered" &
+END
+        chmod +x /opt/sendmail
+        printf 'mail_to = "o@s"\nsendmail = "/opt/sendmail"\nalert_flush_within = "5m"\n' \
+            >/etc/woodward/woodward.toml"#);
+    bed.sh(&format!("{INSTALL} && systemctl start t"));
+    bed.wait("grep -q 't/broken is parked' /run/delivered");
+
+    // The unit exits after this second message.
+    bed.sh("woodward units remove t");
+    bed.wait("! systemctl -q is-active woodward-alert-t-broken");
+    assert_eq!(bed.sh("grep -c ^Subject: /run/delivered"), "2");
+}
+
+#[test]
 fn test_alert_needs_no_daemon() {
     let bed = Systemd::with(TREE, |_, _| {});
     bed.sh("woodward test-alert; [ $? = 78 ]");
