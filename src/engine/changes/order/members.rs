@@ -38,6 +38,11 @@ struct Search<'a> {
     followed: Vec<Span>,
     /// The members that are left to the next round.
     behind: Pending,
+    /// The running services among those that have to stop in this round, unless a rolling restart
+    /// is what they wait for.
+    stranded: Vec<usize>,
+    /// The children that must not wait for a later round, because a stranded service follows them.
+    urgent: &'a HashSet<PathId>,
     /// The instances in a rolling restart that no one-shot waits for so far.
     rolls: BTreeSet<usize>,
     /// The instances in a rolling restart that a one-shot waits for.
@@ -78,18 +83,25 @@ impl Engine {
         keys: &ApplyToken,
         previous_round: Option<&ApplyOrder>,
     ) -> ApplyOrder {
-        let mut search = self.find_members(root, keys, previous_round, true);
-        // A busy instance can hold up a round for hours, during which that service could not start.
-        if search.has_service_behind_roll {
-            search = self.find_members(root, keys, previous_round, false);
-        }
+        let mut urgent = HashSet::new();
+        let mut awaits_guarded_rolls = true;
+        loop {
+            let search =
+                self.find_members(root, keys, previous_round, &urgent, awaits_guarded_rolls);
+            // A busy instance can hold up a round for hours, and that service could not start.
+            if awaits_guarded_rolls && search.has_service_behind_roll {
+                awaits_guarded_rolls = false;
+                continue;
+            }
 
-        // A postponed service must not wait for a rolling restart, so a later round does that.
-        let mut order = search.order;
-        if order.awaited.is_empty() {
-            order.awaited = search.awaited_rolls;
+            // The next round waits for every stop in the tree, which is too long for a service
+            // that is down.
+            let awaited = search.awaited_by_stranded();
+            if awaited.iter().all(|path| urgent.contains(path)) {
+                return search.into_order();
+            }
+            urgent.extend(awaited);
         }
-        order
     }
 
     fn find_members<'a>(
@@ -97,6 +109,7 @@ impl Engine {
         root: ChildIndex,
         keys: &'a ApplyToken,
         previous_round: Option<&'a ApplyOrder>,
+        urgent: &'a HashSet<PathId>,
         awaits_guarded_rolls: bool,
     ) -> Search<'a> {
         let order = ApplyOrder {
@@ -128,6 +141,8 @@ impl Engine {
             rolls: BTreeSet::new(),
             guarded_supervisors: BTreeSet::new(),
             behind: Pending::default(),
+            stranded: Vec::new(),
+            urgent,
             awaited_rolls: BTreeSet::new(),
             awaits_guarded_rolls,
             has_service_behind_roll: false,
@@ -138,6 +153,33 @@ impl Engine {
 }
 
 impl Search<'_> {
+    fn into_order(mut self) -> ApplyOrder {
+        // A postponed service must not wait for a rolling restart, so a later round does that.
+        if self.order.awaited.is_empty() {
+            self.order.awaited = self.awaited_rolls;
+        }
+        self.order
+    }
+
+    /// Returns the members of the next round that a stranded service follows, directly or not.
+    fn awaited_by_stranded(&self) -> Vec<PathId> {
+        let mut unvisited = self.behind.clone();
+        let mut open = self.stranded.clone();
+        let mut awaited = Vec::new();
+        while let Some(position) = open.pop() {
+            let member = &self.order.members[position];
+            for span in self.engine.spans_before(&self.order, member.path) {
+                let earlier: Vec<usize> = unvisited.within(span, member.is_oneshot).collect();
+                for other in earlier {
+                    unvisited.remove(other);
+                    open.push(other);
+                    awaited.push(self.order.members[other].path);
+                }
+            }
+        }
+        awaited
+    }
+
     /// Adds the members below a supervisor that keeps running. Returns whether any of them
     /// is behind a rolling restart, as `is_behind` says of the supervisor.
     fn add_below(&mut self, supervisor: ChildIndex, item: &ChildSpec, is_behind: bool) -> bool {
@@ -411,17 +453,26 @@ impl Search<'_> {
             Work::Changed | Work::WithSiblings => can_stay,
             // A one-shot that has yet to run keeps the services behind it running.
             Work::Due => is_oneshot && !state.is_live() && !self.must_stop(path, false),
-            Work::Rolling | Work::Along(_) | Work::UnderWay => false,
+            // The other relations hold back an instance that serves, and need no round for that.
+            Work::Rolling => {
+                can_stay && self.followed.iter().any(|span| span.relation == Relation::Optional)
+            }
+            Work::Along(_) | Work::UnderWay => false,
         };
+        // A one-shot keeps its turn, because the services behind it can keep running only then.
+        let is_urgent = !is_oneshot && self.urgent.contains(&path);
         let is_behind = is_behind_roll
             || !is_under_way && self.follows(&self.behind, is_oneshot)
-            || can_wait && self.await_starts(path, is_oneshot);
+            || can_wait && !is_urgent && self.await_starts(path, is_oneshot);
         let is_postponed = is_behind && can_stay;
         let was_queued = engine.paths[path].child.is_some_and(|it| self.is_queued(it));
 
         let order = &mut self.order;
         if state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling {
             order.stops.insert(position, is_oneshot);
+            if is_behind && !is_behind_roll {
+                self.stranded.push(position);
+            }
         }
         if is_behind {
             order.has_next_round = true;

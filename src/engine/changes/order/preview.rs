@@ -6,7 +6,7 @@ use crate::changes::trial::Trial;
 use crate::interface::spec::Order;
 use crate::records::child::ChildStatus;
 use crate::{Apply, Engine, PathId};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 /// The search for one service ends when it has found more children than this.
@@ -130,6 +130,14 @@ impl Preview<'_> {
                     }
                 }
             }
+
+            for other in self.needed_by_finished_steps(path) {
+                if is_rolling || member.is_postponed && !self.order.members[other].is_behind {
+                    while_running.add(other);
+                } else if !while_running.0.contains(&other) && while_down.add(other) {
+                    open.push_back(other);
+                }
+            }
         }
         while_running.0.retain(|it| !while_down.0.contains(it));
 
@@ -171,6 +179,31 @@ impl Preview<'_> {
         }
 
         found.sort_unstable_by(|a, b| b.cmp(a));
+        found
+    }
+
+    /// Returns the members that the child at `path` is `after` through steps that have already run.
+    /// Such a step is not a member, but it counts as done only when its own dependencies are ready.
+    fn needed_by_finished_steps(&self, path: PathId) -> Vec<usize> {
+        let engine = self.engine;
+        let supervisor = engine.paths[path].parent;
+
+        let mut found: Vec<usize> = Vec::new();
+        let mut steps = HashSet::new();
+        let mut open = vec![path];
+        while let Some(later) = open.pop() {
+            let Some(spec) = engine.spec_at(later) else { continue };
+            for earlier in spec.after.iter().filter_map(|id| engine.paths.below(supervisor, id)) {
+                if engine.trial(earlier) == Trial::AlreadyRun {
+                    if steps.insert(earlier) {
+                        open.push(earlier);
+                    }
+                } else if later != path {
+                    found.extend(self.order.positions.get(&earlier));
+                }
+            }
+        }
+        found.retain(|position| self.starts.all.contains(position));
         found
     }
 

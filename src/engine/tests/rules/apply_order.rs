@@ -369,6 +369,30 @@ fn a_postponed_service_restarts_between_two_instances_of_its_pool() {
 }
 
 #[test]
+fn a_service_is_not_postponed_if_a_stopped_service_would_wait_for_it() {
+    let children = "supervisor t/app contains_failures order=dependencies; worker t/app/cache KEY; \
+         worker t/app/web KEY optional_after=cache; worker t/proxy KEY after=app; \
+         supervisor t/jobs; worker t/jobs/slow KEY shutdown=60000";
+    let mut stage = check(GRAPH, children, "boot", &[]);
+    let inputs = "apply of new, proxy exit 0, app/web exit 0, app/cache exit 0";
+    inputs.split(", ").for_each(|input| stage.input(input));
+    assert!(stage.take_output().contains("ask jobs/slow"));
+
+    play(&mut stage, &[("app/cache started", "start app/web"), ("app/web started", "start proxy")]);
+}
+
+#[test]
+fn a_pool_keeps_all_its_instances_until_its_optional_sibling_is_ready() {
+    let children = "worker t/cache KEY; worker t/a KEY pool=1 optional_after=cache; \
+         worker t/b KEY pool=1 optional_after=cache";
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache"),
+        ("cache started", "ask a 5000"),
+    ];
+    check(GRAPH, children, "boot", &steps);
+}
+
+#[test]
 fn a_step_that_has_run_holds_nothing_back() {
     let in_group = format!("supervisor t/step; worker t/step/m {MIGRATION}");
     for (step, path) in [(STEP, "step"), (&*in_group, "step/m")] {
@@ -424,6 +448,9 @@ fn the_preview_names_what_each_service_waits_for() {
     let site = format!("{STEP}; worker t/web KEY after=step; worker t/slow KEY");
     assert_eq!(waits(GRAPH, &site, migrated, &[]), ["web: |step|slow"]);
     assert!(waits(GRAPH, &site, migrated, &["t/step".to_owned()]).is_empty());
+
+    let with_db = format!("worker t/db KEY; {STEP} after=db; worker t/web KEY after=step");
+    assert_eq!(waits(GRAPH, &with_db, migrated, &["t/step".to_owned()]), ["web: |db|"]);
 
     let around_pool = format!("worker t/m {MIGRATION}; {POOL}; {STEP}; worker t/web KEY");
     let expected = ["a: m||", "b: m||", "web: |m a b step|"];
