@@ -13,7 +13,7 @@ const MAX_LINE: usize = 998;
 
 /// What is known about the end of an [`Alert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Course {
+pub(crate) enum AlertResolution {
     /// It is a single event that has no end.
     Once,
     /// It lasts, and is renewed until it is over.
@@ -39,7 +39,7 @@ pub(crate) struct Alert {
     /// The start of the problem, in milliseconds since 1970.
     pub since: u64,
     pub severity: Severity,
-    pub course: Course,
+    pub course: AlertResolution,
 }
 
 /// One alert message.
@@ -80,7 +80,7 @@ impl Notification {
             runbook: None,
             since: at,
             severity: Severity::Info,
-            course: Course::Once,
+            course: AlertResolution::Once,
         };
 
         Notification {

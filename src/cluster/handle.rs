@@ -12,7 +12,7 @@ use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Absence, Name, Request, View};
 
 use super::failsafe::Statuses;
-use super::looks::{AgentChecks, Look};
+use super::fence_checks::{AgentChecks, FenceCheck};
 use super::survival::EtcdState;
 use super::survival::inspector::Inspector;
 use crate::cluster::store::{Seat, Store};
@@ -91,12 +91,12 @@ impl Handle {
     }
 
     /// Returns the result of the last check of each fence agent.
-    pub fn looks(&self) -> Vec<Look> {
+    pub fn looks(&self) -> Vec<FenceCheck> {
         self.agent_checks.latest_results()
     }
 
     /// Checks the fence agents for `node` now, without switching its power.
-    pub async fn look(&self, node: &str) -> Vec<Look> {
+    pub async fn look(&self, node: &str) -> Vec<FenceCheck> {
         self.agent_checks.check_node(node).await
     }
 

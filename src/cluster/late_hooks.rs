@@ -85,7 +85,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                     "hook_failed",
                     crate::util::secrets::hide(&plan.secrets, &text),
                 );
-                record.keep();
+                record.flush_events();
             } else {
                 failed_hooks::record_success(&means.run, &hooks.path, index);
             }

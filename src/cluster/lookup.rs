@@ -1,11 +1,14 @@
 //! Looks up nodes and groups in the engine's view of the cluster.
 
 use woodward_engine::cluster::register::Phase;
-use woodward_engine::cluster::{Name, Sight, View};
+use woodward_engine::cluster::{HeartbeatStatus, Name, View};
 
 /// Returns what this node has observed of another node's heartbeats.
-pub(crate) fn sight(view: &View, node: &Name) -> Sight {
-    view.seen.iter().find(|(name, _)| name == node).map_or(Sight::Absent, |(_, sight)| *sight)
+pub(crate) fn sight(view: &View, node: &Name) -> HeartbeatStatus {
+    view.seen
+        .iter()
+        .find(|(name, _)| name == node)
+        .map_or(HeartbeatStatus::Absent, |(_, sight)| *sight)
 }
 
 /// Returns the node that a group is assigned to.

@@ -133,7 +133,7 @@ impl Memory {
             .filter(|it| it.prefix == prefix)
             .unwrap_or(Contents { prefix, ..Contents::default() });
 
-        let now = clock::lasting();
+        let now = clock::boottime();
         let changed_at = contents.revision;
         Memory {
             durable,
@@ -234,7 +234,7 @@ impl Memory {
         let aftermath = was_restored.then(|| aftermath(&old.orders, &orders));
         let has_changed = was_restored || keys != old.keys || orders != old.orders;
         let is_beat_due =
-            old.beat <= self.changed_at || clock::lasting() >= self.stored + REFRESH_INTERVAL;
+            old.beat <= self.changed_at || clock::boottime() >= self.stored + REFRESH_INTERVAL;
 
         if has_changed {
             self.changed_at = register.revision;
@@ -258,7 +258,7 @@ impl Memory {
             return *published;
         }
 
-        let uptime = clock::lasting().since(self.opened).as_millis() as u64;
+        let uptime = clock::boottime().since(self.opened).as_millis() as u64;
         if at < clock::wall().saturating_sub(uptime) {
             return at;
         }
@@ -314,7 +314,7 @@ impl Memory {
 
     fn store(&mut self) {
         let json: Arc<[u8]> = serde_json::to_vec(&self.contents).unwrap_or_default().into();
-        self.stored = clock::lasting();
+        self.stored = clock::boottime();
 
         self.durable.copy(Data::ClusterMemory, self.copy.clone(), Some(json.clone()));
         if let Some(file) = &self.file {

@@ -31,10 +31,10 @@
 //! * [`starts`]: the verdict on the services of a group that an operator has started or moved.
 //! * [`shutdown`]: the stop times that a lease has to cover when hosts shut down.
 //! * [`fence`]: power fencing with fence agents.
-//! * [`looks`]: periodic checks that the fence agents work.
+//! * [`fence_checks`]: periodic checks that the fence agents work.
 //! * [`memory`]: what this node has seen in etcd, from which it notices a restore.
 //! * [`survival`]: whether each group would survive the loss of its host.
-//! * [`problems`]: what is wrong in the cluster, which [`mail`] passes on to the list of problems.
+//! * [`problems`]: what is wrong in the cluster, which [`reporter`] passes on to the list of problems.
 
 pub(crate) mod audit;
 mod changes;
@@ -46,18 +46,18 @@ mod disk_uuids;
 mod disks;
 pub(crate) mod failsafe;
 pub mod fence;
+pub mod fence_checks;
 pub(crate) mod guard;
 mod handle;
 pub(crate) mod job_claims;
 mod late_hooks;
 mod links;
-pub mod looks;
 pub(crate) mod lookup;
-pub mod mail;
 mod memory;
 pub mod messages;
 mod network;
 mod problems;
+pub mod reporter;
 mod runner;
 mod saved;
 mod shutdown;
@@ -90,14 +90,14 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::Plan;
 use crate::plan::failover::{Agent, Failover, Site};
 use crate::record::Record;
-use crate::runtime::hosts::groups::{Groups, News, Token, token};
+use crate::runtime::hosts::groups::{GroupUpdate, Groups, Token, token};
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;
 #[doc(hidden)]
-pub use compat::words;
+pub use compat::{looks, mail, words};
 pub use handle::Handle;
-use mail::Mail;
 use network::Network;
+use reporter::ProblemReporter;
 use saved::SavedFile;
 
 /// How long to wait for killed processes from an earlier run to exit.
@@ -105,7 +105,7 @@ const LEFTOVERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why this node cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum Problem {
+pub enum JoinError {
     /// Without cgroups, the processes that must be killed when the lease expires cannot be
     /// identified.
     #[error(
@@ -130,15 +130,19 @@ pub enum Problem {
     Network(#[from] NetError),
 }
 
-impl Problem {
+/// The name of [`JoinError`] up to version 0.9.
+#[doc(hidden)]
+pub use JoinError as Problem;
+
+impl JoinError {
     /// Returns advice on how to fix the problem.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            Problem::NoControlGroups { .. } => Some("run woodward as root, or in a delegated cgroup"),
-            Problem::Undead { .. } => {
+            JoinError::NoControlGroups { .. } => Some("run woodward as root, or in a delegated cgroup"),
+            JoinError::Undead { .. } => {
                 Some("the processes are stuck in the kernel: fix the disk or file server, or reboot")
             }
-            Problem::Network(error) => error.hint().or(Some(
+            JoinError::Network(error) => error.hint().or(Some(
                 "to run without the gate (the nftables packet filter), set gate = false in [failover]",
             )),
         }
@@ -165,7 +169,7 @@ pub struct Prepared {
     plans: Vec<Plan>,
     network: Network,
     groups: Groups,
-    news: UnboundedReceiver<News>,
+    news: UnboundedReceiver<GroupUpdate>,
 }
 
 /// Takes over from an earlier daemon. Groups whose lease is still valid keep running, and all
@@ -177,7 +181,7 @@ pub async fn prepare(
     run: &Path,
     node: &Name,
     plans: &[Plan],
-) -> Result<Prepared, Problem> {
+) -> Result<Prepared, JoinError> {
     let lease = os.lease();
     let found = lease.found();
     let file = SavedFile::new(run.join("cluster.json"));
@@ -208,7 +212,7 @@ pub async fn prepare(
             }
             None => {
                 let swept = os.sweep_group(group, LEFTOVERS_TIMEOUT).await;
-                swept.map_err(|left| Problem::Undead { group: group.clone(), left })?;
+                swept.map_err(|left| JoinError::Undead { group: group.clone(), left })?;
             }
         }
         directories.push((failover, directory));
@@ -268,8 +272,8 @@ fn open_network(
     Ok(network)
 }
 
-fn no_control_groups(group: &Name) -> Problem {
-    Problem::NoControlGroups { group: group.clone() }
+fn no_control_groups(group: &Name) -> JoinError {
+    JoinError::NoControlGroups { group: group.clone() }
 }
 
 impl Prepared {
@@ -306,7 +310,7 @@ impl Prepared {
         dispatcher: crate::runtime::Handle,
         record: Record,
         store: Arc<dyn Store>,
-        mail: Mail,
+        reporter: ProblemReporter,
     ) -> (Handle, JoinHandle<()>) {
         let node = self.node.clone();
         let (requests, asked) = unbounded_channel();
@@ -317,8 +321,8 @@ impl Prepared {
         let checks_record = record.clone();
 
         let (refreshes, wanted) = unbounded_channel();
-        let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
-        let looks = looks::AgentChecks::new(
+        let (task, view) = task::Task::new(self, dispatcher, record, store, reporter);
+        let agent_checks = fence_checks::AgentChecks::new(
             os,
             checks_dispatcher,
             checks_record,
@@ -337,10 +341,10 @@ impl Prepared {
             is_cut_off: task.is_cut_off.clone(),
             store: members,
             inspector: task.inspector.clone(),
-            agent_checks: looks.clone(),
+            agent_checks: agent_checks.clone(),
         };
         spawn(conditions::publish(handle.clone(), observed));
-        (handle, spawn(task.run(asked, wanted, looks)))
+        (handle, spawn(task.run(asked, wanted, agent_checks)))
     }
 }
 

@@ -299,7 +299,7 @@ impl Network {
         let mut taken = survey.take().map_or_else(AddressSnapshot::take, Ok).map_err(text)?;
         let condition = taken.state_of(address).map_err(text)?;
 
-        let now = clock::lasting();
+        let now = clock::boottime();
         if condition.has_host_address {
             watch.host_address_seen = Some(now);
         }
@@ -421,7 +421,7 @@ impl Network {
     }
 
     fn lease_left(&self) -> Duration {
-        Time(self.0.deadline.load(Ordering::Relaxed)).since(clock::lasting())
+        Time(self.0.deadline.load(Ordering::Relaxed)).since(clock::boottime())
     }
 
     fn lock(&self) -> MutexGuard<'_, Groups> {

@@ -37,7 +37,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::durable::Data;
-use crate::runtime::hosts::groups::{Happening, News, Token};
+use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, Token};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
@@ -62,7 +62,7 @@ pub(super) enum RunnerMessage {
     /// The lease has ended, and the keeper has killed all processes.
     LeaseEnded,
     /// A notification from the dispatcher about the group's tree.
-    Tree(News),
+    Tree(GroupUpdate),
 }
 
 /// The resources that all runners share.
@@ -366,7 +366,7 @@ impl GroupRunner {
                 }
                 RunnerMessage::Tree(news) if news.epoch != tree.activated => {}
                 RunnerMessage::Tree(news) => match news.what {
-                    Happening::Ready if tree.step == Step::Starting => {
+                    GroupEvent::Ready if tree.step == Step::Starting => {
                         match self.context.network.add_addresses(&self.group) {
                             Ok(()) => {
                                 tree.step = Step::Up;
@@ -386,14 +386,14 @@ impl GroupRunner {
                             }
                         }
                     }
-                    Happening::Restarted if tree.step == Step::Up => {
+                    GroupEvent::Restarted if tree.step == Step::Up => {
                         self.report(Event::Restarted { group: self.group.clone() });
                     }
                     // The engine gives a process of a running group more time.
-                    Happening::Stuck if tree.step == Step::Stopping => {
+                    GroupEvent::Stuck if tree.step == Step::Stopping => {
                         self.report(Event::Stuck { group: self.group.clone(), epoch: tree.epoch });
                     }
-                    Happening::Ended { how, by, words } => {
+                    GroupEvent::Ended { how, by, words } => {
                         let how = match how {
                             TreeEnd::Stopped if by.is_some() => Down::Stopped,
                             TreeEnd::Stopped => refused.map_or(Down::Asked, Down::GaveUp),

@@ -192,7 +192,7 @@ fn decode_held(words: HeldGroupJson) -> Held {
 /// Returns `saved` with its deadline, if the keeper holds an unexpired lease for the same term.
 pub(super) fn with_valid_lease(saved: Saved, found: Option<&lease::Held>) -> Option<Saved> {
     let found = found.filter(|found| found.term == saved.term && found.fired.is_none())?;
-    let deadline = found.deadline.filter(|deadline| *deadline > clock::lasting())?;
+    let deadline = found.deadline.filter(|deadline| *deadline > clock::boottime())?;
     Some(Saved { deadline, ..saved })
 }
 

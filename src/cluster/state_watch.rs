@@ -70,7 +70,7 @@ impl StateWatch {
             Some(nodes) => self.store.watch_nodes(revision, nodes),
             None => self.store.watch(revision),
         });
-        self.renew_at = nodes.as_ref().map(|_| clock::lasting() + RENEWAL_INTERVAL);
+        self.renew_at = nodes.as_ref().map(|_| clock::boottime() + RENEWAL_INTERVAL);
         self.nodes.clone_from(&nodes);
         cluster.set_watched_nodes(nodes);
     }
@@ -133,6 +133,6 @@ impl StateWatch {
     }
 
     fn is_due(&self) -> bool {
-        self.renew_at.is_some_and(|at| at <= clock::lasting())
+        self.renew_at.is_some_and(|at| at <= clock::boottime())
     }
 }

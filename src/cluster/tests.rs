@@ -11,7 +11,7 @@ use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Epoch, Fact};
 
 use super::fence::fence;
-use super::mail::{Mail, Settings};
+use super::reporter::{ProblemReporter, Settings};
 use crate::os::{Os, library};
 use crate::plan::failover::Agent;
 
@@ -51,11 +51,11 @@ impl Harness {
         }
     }
 
-    /// Returns a `Mail` that delivers with this shell script as its sendmail.
-    fn mail_by(&self, sendmail: &str) -> Mail {
+    /// Returns a `ProblemReporter` that delivers with this shell script as its sendmail.
+    fn reporter_with(&self, sendmail: &str) -> ProblemReporter {
         let sendmail = vec![self.program("sendmail", sendmail)];
         let settings = Settings { to: vec!["ops@site".to_owned()], sendmail, ..settings() };
-        Mail::start(settings, self.os.clone()).expect("all is in order")
+        ProblemReporter::start(settings, self.os.clone()).expect("all is in order")
     }
 
     fn read(&self, name: &str) -> String {
@@ -248,7 +248,7 @@ async fn a_move_is_mailed_and_posted() {
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let hook = format!("http://{}/moves?room=ops", listener.local_addr().expect("an address"));
-    let mail = Mail::start(
+    let reporter = ProblemReporter::start(
         Settings {
             to: vec!["ops@site".to_owned()],
             from: Some("woodward@h2".to_owned()),
@@ -260,7 +260,7 @@ async fn a_move_is_mailed_and_posted() {
     )
     .expect("all is in order");
 
-    mail.tell(&moved());
+    reporter.tell(&moved());
     let text = bed.wait_for_file("mail").await;
     assert!(text.starts_with(
         "To: ops@site\nFrom: woodward@h2\nSubject: [woodward site] acs moves from h1 to h2\n"
@@ -285,37 +285,37 @@ async fn a_move_is_mailed_and_posted() {
     }
     assert!(posted.starts_with("POST /moves?room=ops HTTP/1.1\r\n"), "{posted}");
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("answered");
-    assert_eq!(mail.lost(), 0);
+    assert_eq!(reporter.lost(), 0);
 }
 
 #[tokio::test]
 async fn a_hung_sendmail_blocks_nothing_and_dropped_alerts_are_counted() {
     let bed = harness().await;
-    let mail = bed.mail_by("cat >/dev/null; sleep 1000");
+    let reporter = bed.reporter_with("cat >/dev/null; sleep 1000");
     // A channel is owed at most 64 events.
     for _ in 0..100 {
-        mail.tell(&moved());
+        reporter.tell(&moved());
     }
     let counted = async {
-        while mail.lost() < 36 {
+        while reporter.lost() < 36 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(crate::wait::timeout(), counted).await.expect("the losses are counted");
-    assert_eq!(mail.lost(), 36);
+    assert_eq!(reporter.lost(), 36);
 }
 
 #[tokio::test]
 async fn a_repeated_event_sends_only_one_alert() {
     let bed = harness().await;
-    let mail = bed.mail_by("grep Subject >>$dir/mails");
+    let reporter = bed.reporter_with("grep Subject >>$dir/mails");
     for _ in 0..5 {
-        mail.tell(&Fact::Fenced { node: "h1".into(), result: Err("no route".to_owned()) });
+        reporter.tell(&Fact::Fenced { node: "h1".into(), result: Err("no route".to_owned()) });
     }
     // An outage as short as a leader election causes no alert.
-    mail.tell(&Fact::StoreAway { left: 900 });
-    mail.tell(&Fact::StoreBack);
-    mail.tell(&moved());
+    reporter.tell(&Fact::StoreAway { left: 900 });
+    reporter.tell(&Fact::StoreBack);
+    reporter.tell(&moved());
     let tried = async {
         while !["acs moves", "fenced"].iter().all(|text| bed.read("mails").contains(text)) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -349,7 +349,7 @@ async fn an_invalid_webhook_url_is_refused() {
     let bed = harness().await;
     let settings = Settings { webhook: Some("ftp://x".to_owned()), ..settings() };
     assert!(
-        Mail::start(settings, bed.os.clone())
+        ProblemReporter::start(settings, bed.os.clone())
             .is_err_and(|why| why.starts_with("cannot use webhook: "))
     );
 }

@@ -11,7 +11,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one_or_all};
 use crate::plan::ChildPath;
@@ -43,7 +43,7 @@ struct Planned {
 pub(super) async fn list<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, asked)?;
@@ -64,7 +64,7 @@ pub(super) async fn list<H: DaemonApi>(
 /// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty.
 /// For a daemon without this endpoint, the same rules are applied to its status.
 #[cfg(any(feature = "web", feature = "top"))]
-pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Problem> {
+pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, ApiError> {
     use super::client::{MISSING, ask, encode};
     use crate::util::report::Code;
 

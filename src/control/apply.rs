@@ -8,7 +8,7 @@ use axum::response::Response;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, take_rollout};
 use super::server::{Peer, ServerState, resolve_one};
@@ -18,8 +18,8 @@ use crate::runtime::plans::set::Set;
 use crate::util::report::Code;
 use crate::util::task::spawn;
 
-fn usage(why: &str) -> Problem {
-    Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
+fn usage(why: &str) -> ApiError {
+    ApiError::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
 /// `POST /v1/apply`, with the parameters `file`, `var.NAME`, `save`, `unset.NAME`, `undo`, `tree`,
@@ -28,7 +28,7 @@ pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let daemon = server.daemon;
     let file = params.parsed("file", "an absolute path", |text| {
         Some(PathBuf::from(text)).filter(|file| file.is_absolute())
@@ -107,7 +107,7 @@ pub(super) async fn set<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.required("path")?;
     let path = resolve_one(&server.daemon, &asked)?;
     let set = Set { path, values: params.take_prefixed("set"), save: params.flag("save")? };
@@ -115,10 +115,10 @@ pub(super) async fn set<H: DaemonApi>(
     submit(server.daemon, Operation::Wanted(Wanted::Set(set)), terms, wait).await
 }
 
-fn check_removal<H: DaemonApi>(daemon: &Backend<H>, tree: &str) -> Result<(), Problem> {
+fn check_removal<H: DaemonApi>(daemon: &Backend<H>, tree: &str) -> Result<(), ApiError> {
     let plans = daemon.heads();
     let refuse = |why: &str, hint: String| {
-        Err(Problem::with_code(Code::Usage, format!("cannot remove {tree}: {why}")).hint(hint))
+        Err(ApiError::with_code(Code::Usage, format!("cannot remove {tree}: {why}")).hint(hint))
     };
     match plans.iter().find(|plan| *plan.tree.id == *tree) {
         None => {
@@ -144,7 +144,7 @@ async fn submit<H: DaemonApi>(
     operation: Operation,
     terms: Terms,
     wait: bool,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     // The variables of a client that does not wait are saved by its response.
     let save = if wait { terms.save.clone() } else { Vec::new() };
     let following =

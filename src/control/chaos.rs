@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
 use crate::runtime::faults::{Fault, FaultError, Kind};
@@ -17,7 +17,7 @@ use crate::util::report::Code;
 pub(super) async fn processes<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     Ok(json(StatusCode::OK, &server.daemon.processes().map_err(refused)?))
 }
@@ -27,7 +27,7 @@ pub(super) async fn processes<H: DaemonApi>(
 pub(super) async fn inject<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.required("path")?;
     let names = Kind::ALL.map(Kind::name).join(", ");
     let kind = params.parsed("fault", &names, Kind::named)?;
@@ -37,20 +37,20 @@ pub(super) async fn inject<H: DaemonApi>(
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
     let kind = kind.ok_or_else(|| {
-        Problem::with_code(Code::Usage, "invalid request: `fault=` is missing").hint(names)
+        ApiError::with_code(Code::Usage, "invalid request: `fault=` is missing").hint(names)
     })?;
     let path = resolve_one(&server.daemon, &asked)?;
     let fault = Fault { path, kind, time: Duration::from_millis(time), pick, origin };
     Ok(json(StatusCode::OK, &server.daemon.inject(&fault).map_err(refused)?))
 }
 
-fn refused(error: FaultError) -> Problem {
+fn refused(error: FaultError) -> ApiError {
     match error {
-        FaultError::NotAllowed => Problem::with_code(Code::NotPermitted, error.to_string())
+        FaultError::NotAllowed => ApiError::with_code(Code::NotPermitted, error.to_string())
             .hint("woodward run --set chaos=on FILE"),
         FaultError::NotUp(..) | FaultError::Busy(..) => {
-            Problem::with_code(Code::TryAgain, error.to_string())
+            ApiError::with_code(Code::TryAgain, error.to_string())
         }
-        FaultError::Failed(..) => Problem::with_code(Code::Failed, error.to_string()),
+        FaultError::Failed(..) => ApiError::with_code(Code::Failed, error.to_string()),
     }
 }

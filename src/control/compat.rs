@@ -6,8 +6,8 @@
 use serde::{Deserialize, Deserializer};
 
 #[cfg(feature = "full")]
-use super::cluster::sheet::Part;
-use super::message::Problem;
+use super::cluster::status::Part;
+use super::message::ApiError;
 
 // These are the names of version 0.1.
 #[cfg(feature = "full")]
@@ -16,14 +16,14 @@ pub use super::ServerConfig as Door;
 
 /// Returns whether a daemon has refused the parameter `name`, which it does before it changes
 /// anything.
-pub(crate) fn refuses_parameter(problem: &Problem, name: &str) -> bool {
+pub(crate) fn refuses_parameter(problem: &ApiError, name: &str) -> bool {
     problem.error.contains(&format!("unknown `{name}=`"))
 }
 
 /// Returns whether a daemon has refused a cluster command, or a parameter of one, that is newer
 /// than itself.
 #[cfg(feature = "full")]
-pub(crate) fn lacks_cluster_command(problem: &Problem) -> bool {
+pub(crate) fn lacks_cluster_command(problem: &ApiError) -> bool {
     let phrases = ["unknown cluster command", "no such verb of a cluster", "unknown `"];
     phrases.iter().any(|phrase| problem.error.contains(phrase))
 }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
-use super::message::{Dropped, Problem};
+use super::message::{ApiError, Dropped};
 use super::params::Params;
 use super::rpc::logs::{Cursor, NOT_A_FILE, POLL_INTERVAL};
 pub(crate) use super::server::json_lines_response;
@@ -49,7 +49,7 @@ const INCOMPLETE: &str = "woodward-incomplete";
 pub(super) async fn events<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     let since =
         params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
@@ -175,7 +175,7 @@ impl NewestFirst {
 pub(super) async fn logs<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path").unwrap_or_default();
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?.unwrap_or(10);
     let follow = params.flag("follow")?;
@@ -216,16 +216,16 @@ async fn stream_file(
     file: Option<StoredFile>,
     length: u64,
     follows: bool,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let no_file = || {
-        Problem::with_code(Code::Usage, "cannot read the log: the output does not go to one file")
+        ApiError::with_code(Code::Usage, "cannot read the log: the output does not go to one file")
     };
     let opened = Cursor::open(file.ok_or_else(no_file)?.name, length).await;
     let (mut bytes, mut cursor) = opened.map_err(|error| match error.kind() {
         NOT_A_FILE => no_file(),
         // These are the words of supervisorctl.
-        std::io::ErrorKind::NotFound => Problem::with_code(Code::Failed, "no log file"),
-        _ => Problem::with_code(Code::Failed, format!("cannot read the log: {error}")),
+        std::io::ErrorKind::NotFound => ApiError::with_code(Code::Failed, "no log file"),
+        _ => ApiError::with_code(Code::Failed, format!("cannot read the log: {error}")),
     })?;
 
     let (sender, response) = json_lines_response();
@@ -245,7 +245,7 @@ async fn stream_file(
 pub(super) async fn log_stores<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path").unwrap_or_default();
     params.finish()?;
     let tops = full_paths(&server.daemon, &asked)?;
@@ -253,7 +253,7 @@ pub(super) async fn log_stores<H: DaemonApi>(
 }
 
 /// Resolves a comma-separated list of paths. An empty list selects everything.
-fn full_paths<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Result<Vec<String>, Problem> {
+fn full_paths<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Result<Vec<String>, ApiError> {
     let paths = asked.split(',').filter(|path| !path.is_empty());
     let tops = paths.map(|path| resolve_recorded(daemon, path)).collect::<Result<Vec<_>, _>>()?;
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })

@@ -11,7 +11,7 @@ use woodward_engine::forecast::{Change, Forecast};
 use woodward_engine::{Engine, PathId, Time, Verb};
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
 use super::siblings;
@@ -89,7 +89,7 @@ pub(crate) struct RestartImpact {
 pub(super) async fn impact<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.required("path")?;
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_recorded};
 use crate::os::clock;
@@ -18,7 +18,7 @@ use crate::util::report::Code;
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path").unwrap_or_default();
     let mut time =
         |name| params.parsed(name, "milliseconds since 1970", |text| text.parse::<u64>().ok());
@@ -31,7 +31,7 @@ pub(super) async fn list<H: DaemonApi>(
     let since =
         since.unwrap_or_else(|| until.unwrap_or_else(clock::wall).saturating_sub(DEFAULT_RANGE));
     if until.is_some_and(|until| until < since) {
-        return Err(Problem::with_code(
+        return Err(ApiError::with_code(
             Code::Usage,
             "cannot list incidents: `since` is later than `until`",
         ));
@@ -41,7 +41,7 @@ pub(super) async fn list<H: DaemonApi>(
         paths.map(|path| resolve_recorded(&server.daemon, path)).collect::<Result<_, _>>()?;
     let query = Query { paths, since, until, count: count.unwrap_or(DEFAULT_COUNT) };
     let cannot =
-        |why: String| Problem::with_code(Code::Failed, format!("cannot list incidents: {why}"));
+        |why: String| ApiError::with_code(Code::Failed, format!("cannot list incidents: {why}"));
     let runtime = server.daemon.handle()?;
     let problems = super::problems::open(&server).await;
     let present = incidents::Present { children: server.daemon.states_around(""), problems };

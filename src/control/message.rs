@@ -12,7 +12,7 @@ use crate::util::report::{Code, Failure};
 
 /// An error. It is the body of every unsuccessful response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Problem {
+pub struct ApiError {
     /// The message, in the form `cannot …: …`.
     pub error: String,
     /// What the user can do about it.
@@ -28,36 +28,40 @@ pub struct Problem {
     pub connection: Option<Box<str>>,
 }
 
-impl Problem {
+/// The name of [`ApiError`] up to version 0.9.
+#[doc(hidden)]
+pub use ApiError as Problem;
+
+impl ApiError {
     /// Creates a problem without a hint.
-    pub fn new(code: u8, error: impl Into<String>) -> Problem {
-        Problem { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
+    pub fn new(code: u8, error: impl Into<String>) -> ApiError {
+        ApiError { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
     }
 
     /// Creates the problem of a connection to another host. `what` is a phrase such as
     /// `cannot reach gas01`.
     #[cfg(feature = "full")]
-    pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> Problem {
-        Problem {
+    pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> ApiError {
+        ApiError {
             connection: Some(why.into()),
-            ..Problem::with_code(code, format!("{what}: {why}"))
+            ..ApiError::with_code(code, format!("{what}: {why}"))
         }
     }
 
-    /// Creates a problem without a hint. [`Problem::new`] is the released form, which takes the
+    /// Creates a problem without a hint. [`ApiError::new`] is the released form, which takes the
     /// number.
-    pub(crate) fn with_code(code: Code, error: impl Into<String>) -> Problem {
-        Problem::new(code.number(), error)
+    pub(crate) fn with_code(code: Code, error: impl Into<String>) -> ApiError {
+        ApiError::new(code.number(), error)
     }
 
     /// Adds a hint.
-    pub fn hint(self, hint: impl Into<String>) -> Problem {
-        Problem { hint: Some(hint.into()), ..self }
+    pub fn hint(self, hint: impl Into<String>) -> ApiError {
+        ApiError { hint: Some(hint.into()), ..self }
     }
 }
 
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Failure {
+impl From<ApiError> for Failure {
+    fn from(problem: ApiError) -> Failure {
         let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
         let code =
             known.into_iter().find(|code| code.number() == problem.code).unwrap_or(Code::Failed);
@@ -192,7 +196,7 @@ pub enum Step {
         row: Option<Box<Row>>,
         /// The error, or `None` on success. With `no_wait`, `None` only means that the command was
         /// accepted.
-        problem: Option<Problem>,
+        problem: Option<ApiError>,
         /// The last lines of output, if a start failed.
         lines: Vec<Line>,
     },

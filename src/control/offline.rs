@@ -554,7 +554,7 @@ impl LastKnown {
 
     /// Returns the problem of a tree that gave up, or whose woodward has died.
     pub(crate) fn problems(&self) -> ProblemList {
-        self.problems_in_boot(clock::boot().as_deref(), clock::lasting().0)
+        self.problems_in_boot(clock::boot().as_deref(), clock::boottime().0)
     }
 
     /// Like [`LastKnown::problems`], on a host that has been up for `uptime` milliseconds.

@@ -1,6 +1,6 @@
 //! Parses the query string of a request strictly: unknown names and invalid values are errors.
 
-use super::message::Problem;
+use super::message::ApiError;
 use crate::util::report::Code;
 
 /// The query parameters that have not been consumed yet, in their original order.
@@ -49,9 +49,9 @@ impl Params {
     }
 
     /// Like [`Params::take`], but fails if the parameter is missing or empty.
-    pub(super) fn required(&mut self, name: &str) -> Result<String, Problem> {
+    pub(super) fn required(&mut self, name: &str) -> Result<String, ApiError> {
         self.take(name).ok_or_else(|| {
-            Problem::with_code(
+            ApiError::with_code(
                 Code::Usage,
                 format!("invalid request: `{name}=` is missing in the query"),
             )
@@ -65,11 +65,11 @@ impl Params {
         name: &str,
         wanted: &str,
         parse: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, Problem> {
+    ) -> Result<Option<T>, ApiError> {
         let Some(value) = self.take(name) else { return Ok(None) };
         match parse(&value) {
             Some(parsed) => Ok(Some(parsed)),
-            None => Err(Problem::with_code(
+            None => Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot read {name}={value}: expected {wanted}"),
             )),
@@ -77,7 +77,7 @@ impl Params {
     }
 
     /// Removes the ID that the client has chosen for its wait for busy services.
-    pub(super) fn take_wait_id(&mut self) -> Result<Option<String>, Problem> {
+    pub(super) fn take_wait_id(&mut self) -> Result<Option<String>, ApiError> {
         self.parsed("wait_id", "8 hexadecimal digits", |text| {
             (text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit()))
                 .then(|| text.to_owned())
@@ -92,7 +92,7 @@ impl Params {
         name: &str,
         wanted: &str,
         is_valid: fn(&str) -> bool,
-    ) -> Result<Vec<String>, Problem> {
+    ) -> Result<Vec<String>, ApiError> {
         let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else {
             return Ok(Vec::new());
         };
@@ -100,7 +100,7 @@ impl Params {
         if value.split(',').all(is_valid) {
             Ok(value.split(',').map(str::to_owned).collect())
         } else {
-            Err(Problem::with_code(
+            Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot read {name}={value}: expected {wanted}"),
             ))
@@ -108,12 +108,12 @@ impl Params {
     }
 
     /// Removes a boolean parameter. It is true if given without a value, and false if missing.
-    pub(super) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
+    pub(super) fn flag(&mut self, name: &str) -> Result<bool, ApiError> {
         let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(false) };
         match self.pairs.remove(at).1.as_str() {
             "" | "1" | "true" => Ok(true),
             "0" | "false" => Ok(false),
-            other => Err(Problem::with_code(
+            other => Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot read {name}={other}: expected true or false"),
             )),
@@ -137,10 +137,10 @@ impl Params {
 
     /// Fails if any parameter was not consumed. `by` is exempt, because a client that acts for an
     /// operator adds it to every request that changes something.
-    pub(super) fn finish(self) -> Result<(), Problem> {
+    pub(super) fn finish(self) -> Result<(), ApiError> {
         match self.pairs.iter().find(|(name, _)| name != "by") {
             None => Ok(()),
-            Some((name, _)) => Err(Problem::with_code(
+            Some((name, _)) => Err(ApiError::with_code(
                 Code::Usage,
                 format!("invalid request: unknown `{name}=` in the query"),
             )),

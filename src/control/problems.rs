@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{Peer, ServerState, json, resolve_one};
 use crate::alert::monitor::Monitor;
@@ -27,7 +27,7 @@ const LONGEST_REASON: usize = 1000;
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
 
     let mut list = current(&server).await?;
@@ -44,7 +44,7 @@ pub(super) async fn silence<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = selection(&mut params)?;
     let lasts = params.parsed("for", "a time such as 2h", |text| duration(text).ok())?;
     let who = peer.requester(&mut params);
@@ -52,12 +52,14 @@ pub(super) async fn silence<H: DaemonApi>(
 
     if !lasts.is_some_and(|lasts| (SHORTEST_SILENCE..=LONGEST_SILENCE).contains(&lasts)) {
         let error = "cannot silence alerts: a silence needs a duration from 1 second to 30 days";
-        return Err(Problem::with_code(Code::Usage, error).hint("give a duration such as --for 2h"));
+        return Err(
+            ApiError::with_code(Code::Usage, error).hint("give a duration such as --for 2h")
+        );
     }
     if who.text.as_ref().is_some_and(|text| text.chars().count() > LONGEST_REASON) {
         let error =
             format!("cannot silence alerts: the reason is longer than {LONGEST_REASON} characters");
-        return Err(Problem::with_code(Code::Usage, error));
+        return Err(ApiError::with_code(Code::Usage, error));
     }
 
     let path = resolve(&server, &current(&server).await?, asked)?;
@@ -69,7 +71,7 @@ pub(super) async fn unsilence<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = selection(&mut params)?;
     let who = peer.requester(&mut params);
     params.finish()?;
@@ -83,9 +85,8 @@ pub(super) async fn unsilence<H: DaemonApi>(
     {
         let wider = if wider.path.is_empty() { "--all" } else { &wider.path };
         let error = format!("cannot end the silence of {path}: it is part of a wider silence");
-        return Err(
-            Problem::with_code(Code::Failed, error).hint(format!("woodward silence {wider} --end"))
-        );
+        return Err(ApiError::with_code(Code::Failed, error)
+            .hint(format!("woodward silence {wider} --end")));
     }
 
     Ok(json(StatusCode::OK, &change(&server, path, None, who).await?))
@@ -93,11 +94,11 @@ pub(super) async fn unsilence<H: DaemonApi>(
 
 /// Returns the requested path, or `None` for everything. An empty variable in a script must not
 /// select that.
-fn selection(params: &mut Params) -> Result<Option<String>, Problem> {
+fn selection(params: &mut Params) -> Result<Option<String>, ApiError> {
     match (params.take("path"), params.flag("all")?) {
         (Some(path), false) => Ok(Some(path)),
         (None, true) => Ok(None),
-        _ => Err(Problem::with_code(
+        _ => Err(ApiError::with_code(
             Code::Usage,
             "invalid request: give either `path=` or `all=true`",
         )),
@@ -108,7 +109,7 @@ fn resolve<H: DaemonApi>(
     server: &ServerState<H>,
     list: &ProblemList,
     asked: Option<String>,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     match asked {
         None => Ok(String::new()),
         Some(path) if list.mentions(&path) || is_planned(server, &path) => Ok(path),
@@ -129,12 +130,12 @@ async fn change<H>(
     path: String,
     lasts: Option<Duration>,
     who: Who,
-) -> Result<Vec<Silence>, Problem> {
+) -> Result<Vec<Silence>, ApiError> {
     let change = monitor(server)?.silence(path, lasts, who).await.ok_or_else(exiting)?;
 
     change.stored.map(|()| change.silences).map_err(|why| {
         let error = format!("{why}; the change is in effect, but may not survive a reboot");
-        Problem::with_code(Code::Failed, error)
+        ApiError::with_code(Code::Failed, error)
             .hint("fix that error; woodward then stores the change by itself")
     })
 }
@@ -144,17 +145,17 @@ pub(super) async fn open<H>(server: &ServerState<H>) -> Vec<OpenProblem> {
     current(server).await.unwrap_or_default().problems
 }
 
-async fn current<H>(server: &ServerState<H>) -> Result<ProblemList, Problem> {
+async fn current<H>(server: &ServerState<H>) -> Result<ProblemList, ApiError> {
     monitor(server)?.list().await.ok_or_else(exiting)
 }
 
 /// Fails like a daemon that does not have the endpoint, so that clients derive the problems from
 /// the status.
-fn monitor<H>(server: &ServerState<H>) -> Result<&Monitor, Problem> {
+fn monitor<H>(server: &ServerState<H>) -> Result<&Monitor, ApiError> {
     let error = "cannot use the list of problems: a tree that is embedded in a program has none";
-    server.alert_tester.monitor.as_ref().ok_or_else(|| Problem::with_code(Code::Usage, error))
+    server.alert_tester.monitor.as_ref().ok_or_else(|| ApiError::with_code(Code::Usage, error))
 }
 
-fn exiting() -> Problem {
-    Problem::with_code(Code::TryAgain, "cannot use the list of problems: the daemon is exiting")
+fn exiting() -> ApiError {
+    ApiError::with_code(Code::TryAgain, "cannot use the list of problems: the daemon is exiting")
 }

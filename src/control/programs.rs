@@ -4,7 +4,7 @@
 use http::StatusCode;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::revisions::{problem, refused};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json, run_blocking};
@@ -17,7 +17,7 @@ pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let tree = params.take("tree").or_else(|| peer.only_tree());
     let from_file = params.flag("from_file")?;
     params.finish()?;
@@ -31,7 +31,7 @@ pub(super) async fn change<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let tree = params.required("tree")?;
     let action = params.required("action")?;
     let group = params.take("group");
@@ -60,7 +60,7 @@ pub(super) async fn change<H: DaemonApi>(
         }
         _ => {
             let error = format!("cannot change the programs of {tree}: invalid action {action:?}");
-            return Err(Problem::with_code(Code::Usage, error)
+            return Err(ApiError::with_code(Code::Usage, error)
                 .hint("use add or remove with a group, or reload or shutdown without one"));
         }
     };

@@ -7,7 +7,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::LengthLimitError;
 
-use super::message::Problem;
+use super::message::ApiError;
 use super::server::json;
 use crate::util::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
 use crate::util::report::Code;
@@ -15,7 +15,7 @@ use crate::util::report::Code;
 /// Middleware that refuses an oversized request before any handler sees it.
 pub(crate) async fn limit(request: Request, next: Next) -> Response {
     let refuse = |status, why: &dyn std::fmt::Display| {
-        json(status, &Problem::with_code(Code::Usage, format!("cannot accept the request: {why}")))
+        json(status, &ApiError::with_code(Code::Usage, format!("cannot accept the request: {why}")))
     };
     let (head, body) = request.into_parts();
     let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
-use super::message::{Problem, Step, WithCutWork, WithWaits};
+use super::message::{ApiError, Step, WithCutWork, WithWaits};
 use super::params::Params;
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
 use crate::plan::ChildPath;
@@ -36,11 +36,11 @@ use crate::util::values::quantities::duration;
 /// How many lines of output a failed one-shot is reported with.
 const LAST_LINES: usize = 10;
 
-pub(super) fn problem(failure: Failure) -> Problem {
-    Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) }
+pub(super) fn problem(failure: Failure) -> ApiError {
+    ApiError { hint: failure.hint, ..ApiError::with_code(failure.code, failure.message) }
 }
 
-pub(super) fn refused(refused: Refused) -> Problem {
+pub(super) fn refused(refused: Refused) -> ApiError {
     problem(Refusal::from(refused).failure)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn refused(refused: Refused) -> Problem {
 pub(super) fn resolve_tree(
     daemon: &Backend<impl DaemonApi>,
     name: Option<&str>,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     let plans = daemon.heads();
     let found = match (name, plans.as_slice()) {
         (None, [only]) => Some(only),
@@ -61,7 +61,7 @@ pub(super) fn resolve_tree(
             format!("cannot find the tree {name}")
         });
         let names: Vec<&str> = plans.iter().map(|plan| plan.name()).collect();
-        Problem::with_code(Code::Usage, error)
+        ApiError::with_code(Code::Usage, error)
             .hint(format!("name one of these trees: {}", names.join(", ")))
     })
 }
@@ -70,7 +70,7 @@ pub(super) fn resolve_tree(
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let name = params.take("tree");
     let number = params.parsed("number", "a number", |text| text.parse().ok())?;
     let with_removed = params.flag("removed")?;
@@ -95,7 +95,7 @@ pub(super) async fn list<H: DaemonApi>(
         let error = format!(
             "cannot show revision {number} of {tree}: it does not exist, or is no longer kept"
         );
-        return Err(Problem::with_code(Code::Usage, error)
+        return Err(ApiError::with_code(Code::Usage, error)
             .hint(format!("list the revisions with woodward revisions {tree}")));
     }
 
@@ -106,7 +106,7 @@ pub(super) async fn list<H: DaemonApi>(
 pub(super) async fn changed_code<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     let only_recorded = params.flag("recorded")?;
     params.finish()?;
@@ -126,7 +126,7 @@ pub(super) async fn save_variables<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let name = params.take("tree");
     let who = peer.requester(&mut params);
     params.finish()?;
@@ -143,7 +143,7 @@ pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let name = params.take("tree");
     let to = params.parsed("to", "the number of a revision", |text| text.parse().ok())?;
     let rollout = take_rollout(&mut params)?;
@@ -163,7 +163,7 @@ pub(super) async fn roll_back<H: DaemonApi>(
     respond(server.daemon, following, terms, wait).await
 }
 
-pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, Problem> {
+pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, ApiError> {
     params.parsed("rollout", "up to 64 letters, digits and hyphens", |text| {
         let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         (is_plain && (1..=64).contains(&text.len())).then(|| text.to_owned())
@@ -172,7 +172,7 @@ pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, Proble
 
 /// Parses the parameters that all changes have. Also returns whether the client waits for the
 /// outcome.
-pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, bool), Problem> {
+pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, bool), ApiError> {
     let is_digest = |text: &str| {
         text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
@@ -199,7 +199,7 @@ pub(super) async fn respond<H: DaemonApi>(
     mut following: Following,
     terms: Terms,
     wait: bool,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let first = match following.next().await {
         Update::Finished(Err(refusal)) => return Err(problem(refusal.failure)),
         first => first,

@@ -9,7 +9,7 @@ use woodward_engine::Verb;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 
 use super::api::DaemonApi;
-use super::message::{Problem, Run, Shown};
+use super::message::{ApiError, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
 use crate::plan::probe_options::ProbeOptions;
@@ -36,7 +36,7 @@ pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(asked): Path<String>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let is_brief = params.flag("brief")?;
     params.finish()?;
 

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::Sender;
 
 use super::api::DaemonApi;
 use super::follow;
-use super::message::{Problem, Step};
+use super::message::{ApiError, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
 use crate::record::events::fact::FactLine;
@@ -25,7 +25,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let who = peer.requester(&mut params);
     let when_idle = params.flag("when_idle")?;
     let is_attached = !params.keeps_waiting;
@@ -33,7 +33,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     params.finish()?;
 
     if server.upgrades.is_none() {
-        let problem = Problem::with_code(
+        let problem = ApiError::with_code(
             Code::Usage,
             "cannot shut down: woodward is embedded in another program",
         );
@@ -83,9 +83,9 @@ async fn wait_until_idle(
     deferral: &mut Deferral,
     sender: &Sender<Bytes>,
     is_attached: bool,
-) -> Result<(), Problem> {
+) -> Result<(), ApiError> {
     let cancelled =
-        |why: &str| Problem::with_code(Code::Failed, format!("cannot shut down: {why}"));
+        |why: &str| ApiError::with_code(Code::Failed, format!("cannot shut down: {why}"));
 
     loop {
         let update = tokio::select! {
@@ -105,13 +105,13 @@ async fn wait_until_idle(
 async fn begin<H: DaemonApi>(
     server: &ServerState<H>,
     who: Who,
-) -> Result<Receiver<Arc<FactLine>>, Problem> {
+) -> Result<Receiver<Arc<FactLine>>, ApiError> {
     if let Some(own_unit) = &server.own_unit {
         own_unit.prepare_shutdown().await.map_err(|(unit, why)| {
             let message = format!(
                 "systemd would restart {unit}, and does not allow this daemon to stop that unit: {why}"
             );
-            Problem::with_code(Code::NotPermitted, format!("cannot shut down: {message}"))
+            ApiError::with_code(Code::NotPermitted, format!("cannot shut down: {message}"))
                 .hint(unit.command("stop"))
         })?;
     }

@@ -12,7 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::{KEEP_WAITING, Params};
 use super::server::admission::{Connection, Connections, REQUEST_TIMEOUT, read_head};
 use super::server::{
@@ -88,7 +88,7 @@ async fn serve_connection(server: ServerState<Handle>, connection: Connection) -
     let head = timeout(REQUEST_TIMEOUT, read_head(&mut stream)).await??;
     if let Err(exceeded) = SMALL_REQUEST.check(head.len()) {
         let problem =
-            Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
+            ApiError::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
         return write_response(
             stream,
             json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem),
@@ -135,7 +135,7 @@ async fn route(
     server: ServerState<Handle>,
     peer: Peer,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     server.daemon.wait_until_view_is_current().await;
     let Request { method, path, params, .. } = request;
     let state = State(server);
@@ -204,7 +204,7 @@ async fn route(
                 }
                 _ => "run the tree with the full build",
             };
-            Err(Problem::with_code(Code::Failed, error).hint(hint))
+            Err(ApiError::with_code(Code::Failed, error).hint(hint))
         }
     }
 }

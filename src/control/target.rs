@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
 use crate::control::client::{self, Client};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::places::Host;
 use crate::settings::{self, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -119,7 +119,7 @@ pub fn warn_if_silent(client: &Client, what: &str) {
 }
 
 /// Like [`warn_if_silent`], for a caller that already has the error.
-pub fn warn_about_silent(silent: Option<&Problem>, what: &str) {
+pub fn warn_about_silent(silent: Option<&ApiError>, what: &str) {
     let Some(silent) = silent else { return };
     silent.error.lines().for_each(|error| print_stderr(format_args!("warning: {error}; {what}")));
     if let Some(hint) = &silent.hint {
@@ -132,8 +132,8 @@ pub fn warn_about_silent(silent: Option<&Problem>, what: &str) {
 pub fn query_each<Q, T>(
     questions: impl IntoIterator<Item = Q>,
     what: &str,
-    ask: impl Fn(Q) -> Result<T, Problem>,
-) -> Result<Vec<T>, Problem> {
+    ask: impl Fn(Q) -> Result<T, ApiError>,
+) -> Result<Vec<T>, ApiError> {
     let mut all = Vec::new();
     let mut away = Vec::new();
     for question in questions {
@@ -160,6 +160,6 @@ pub fn query_each<Q, T>(
 
 /// Returns the error for a response that cannot be parsed. It comes from another version of
 /// woodward, or from another program.
-pub fn invalid_response(error: &serde_json::Error) -> Problem {
-    Problem::with_code(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
+pub fn invalid_response(error: &serde_json::Error) -> ApiError {
+    ApiError::with_code(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
 }

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{Peer, ServerState, json};
 
@@ -15,7 +15,7 @@ pub(super) async fn send<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let operator = peer.name();
     params.finish()?;
     Ok(json(StatusCode::OK, &server.alert_tester.run(&operator).await))
@@ -25,7 +25,7 @@ pub(super) async fn send<H: DaemonApi>(
 pub(super) async fn channels<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     Ok(json(StatusCode::OK, &server.alert_tester.channels()))
 }

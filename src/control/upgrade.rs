@@ -12,7 +12,7 @@ use tokio::sync::{mpsc::UnboundedSender, oneshot};
 
 #[cfg(feature = "full")]
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 #[cfg(feature = "full")]
 use super::params::Params;
 #[cfg(feature = "full")]
@@ -27,7 +27,7 @@ pub struct Upgrade {
     pub file: PathBuf,
     /// Receives `Ok` if the trial run succeeded and the daemon is about to exit, and otherwise the
     /// reason for refusing.
-    pub answer: oneshot::Sender<Result<(), Problem>>,
+    pub answer: oneshot::Sender<Result<(), ApiError>>,
 }
 
 /// The channel that delivers upgrade requests to the daemon.
@@ -37,12 +37,13 @@ pub type Upgrades = UnboundedSender<Upgrade>;
 pub(super) async fn upgrade<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let file = PathBuf::from(params.required("file")?);
     params.finish()?;
-    let gone = || Problem::with_code(Code::TryAgain, "cannot upgrade: the daemon is shutting down");
+    let gone =
+        || ApiError::with_code(Code::TryAgain, "cannot upgrade: the daemon is shutting down");
     let upgrades = server.upgrades.as_ref().ok_or_else(|| {
-        Problem::with_code(Code::Usage, "cannot upgrade: woodward is embedded in another program")
+        ApiError::with_code(Code::Usage, "cannot upgrade: woodward is embedded in another program")
             .hint("restart that program with the new library")
     })?;
     let (answer, answered) = oneshot::channel();

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::os::clock;
@@ -25,7 +25,7 @@ use crate::util::task::spawn_blocking;
 pub(super) async fn availability<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     let path = resolve_one_or_all(&server.daemon, asked)?;
     compute_from_history(&server.daemon, path, params, availability::availability_in).await
@@ -35,7 +35,7 @@ pub(super) async fn availability<H: DaemonApi>(
 pub(super) async fn stretches<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let path = resolve_one(&server.daemon, &params.required("path")?)?;
     compute_from_history(&server.daemon, path, params, availability::stretches_in).await
 }
@@ -44,7 +44,7 @@ pub(super) async fn stretches<H: DaemonApi>(
 pub(super) async fn strips<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let path = resolve_one_or_all(&server.daemon, params.take("path"))?;
     compute_from_history(&server.daemon, path, params, availability::strips::strips).await
 }
@@ -54,7 +54,7 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
     path: String,
     mut params: Params,
     compute: fn(&Timelines, &Asked<'_>) -> T,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let since =
         params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
     params.finish()?;
@@ -68,7 +68,7 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
 async fn read_timelines<H: DaemonApi>(
     daemon: &Backend<H>,
     since: Option<u64>,
-) -> Result<(Timelines, u64), Problem> {
+) -> Result<(Timelines, u64), ApiError> {
     let trees = daemon.heads().iter().map(|plan| plan.name().to_owned()).collect();
     let history = daemon.handle().ok().and_then(|runtime| runtime.record().history_directory());
     let read_rows = move || Arc::new(history.as_deref().and_then(last_rows::read));
@@ -85,6 +85,6 @@ async fn read_timelines<H: DaemonApi>(
     spawn_blocking(build).await.map_err(cannot_compute)
 }
 
-fn cannot_compute(error: tokio::task::JoinError) -> Problem {
-    Problem::with_code(Code::Failed, format!("cannot compute the availability: {error}"))
+fn cannot_compute(error: tokio::task::JoinError) -> ApiError {
+    ApiError::with_code(Code::Failed, format!("cannot compute the availability: {error}"))
 }

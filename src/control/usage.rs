@@ -9,7 +9,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one_or_all};
 use crate::os::cgroups::usage::Usage;
@@ -46,7 +46,7 @@ impl ChildUsage {
 pub(super) async fn usage<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, asked)?;
@@ -58,7 +58,7 @@ pub(super) async fn usage<H: DaemonApi>(
     match spawn_blocking(read).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
         Err(error) => {
-            Err(Problem::with_code(Code::Failed, format!("cannot read resource usage: {error}")))
+            Err(ApiError::with_code(Code::Failed, format!("cannot read resource usage: {error}")))
         }
     }
 }

@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use super::api::DaemonApi;
 use super::follow;
-use super::message::{Problem, Step, Up};
+use super::message::{ApiError, Step, Up};
 use super::params::Params;
 use super::server::{Response, ServerState, State, json, resolve_one_or_all};
 use crate::os::clock;
@@ -31,8 +31,8 @@ pub(crate) fn judge(top: &str, uptimes: Uptimes, retries_within: Duration) -> Ju
 }
 
 /// Returns the error for that client.
-pub(crate) fn problem(unmet: &Unmet) -> Problem {
-    Problem::with_code(Code::Failed, format!("not everything is up: {}", unmet.describe("")))
+pub(crate) fn problem(unmet: &Unmet) -> ApiError {
+    ApiError::with_code(Code::Failed, format!("not everything is up: {}", unmet.describe("")))
         .hint(unmet.hint())
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn problem(unmet: &Unmet) -> Problem {
 pub(super) async fn up<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     params.finish()?;
     let daemon = server.daemon;
@@ -74,7 +74,7 @@ pub(super) async fn up<H: DaemonApi>(
 pub(super) async fn wait<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.take("path");
     let retries_within =
         params.parsed("retries_within", "a duration such as 30s", |text| duration(text).ok())?;

@@ -4,7 +4,7 @@ use http::StatusCode;
 
 use super::api::DaemonApi;
 use super::commands::follow_wait;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::revisions::{problem, respond};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
@@ -17,7 +17,7 @@ use crate::util::report::Code;
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let id = params.take("id");
     params.finish()?;
 
@@ -34,7 +34,7 @@ pub(super) async fn cancel<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let (id, who) = parse(&peer, params)?;
     let reason = who.text.map(|text| format!(" ({text})")).unwrap_or_default();
     let decision = Decision::Cancel(format!("it was cancelled by {}{reason}", who.by));
@@ -48,7 +48,7 @@ pub(super) async fn go_ahead<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let (id, who) = parse(&peer, params)?;
 
     let runtime = server.daemon.handle()?;
@@ -60,7 +60,7 @@ pub(super) async fn follow<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let (id, _) = parse(&peer, params)?;
     let runtime = server.daemon.handle()?;
     let wait = runtime.find_wait(&id).map_err(problem)?;
@@ -73,14 +73,14 @@ pub(super) async fn follow<H: DaemonApi>(
     }
 
     let why = wait.error.as_deref().unwrap_or("this daemon does not have its response");
-    Err(Problem::with_code(
+    Err(ApiError::with_code(
         Code::TryAgain,
         format!("cannot get the result of {}: {why}", wait.operation),
     )
     .hint("check the result with woodward status and woodward revisions"))
 }
 
-fn parse(peer: &Peer, mut params: Params) -> Result<(String, Who), Problem> {
+fn parse(peer: &Peer, mut params: Params) -> Result<(String, Who), ApiError> {
     let id = params.required("id")?;
     let who = peer.requester(&mut params);
     params.finish()?;

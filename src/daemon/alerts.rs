@@ -103,7 +103,7 @@ pub(super) fn prepare(
         post.check_files(move |why| {
             let text = format!("alerts cannot be delivered: {why}");
             events.note("", 0, "settings_refused", text);
-            events.keep();
+            events.flush_events();
         });
     }
     Ok((Channels { post, monitor, task, dead_man }, tester))

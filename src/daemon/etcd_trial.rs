@@ -62,12 +62,13 @@ async fn check_member(
     let snapshot = etcd.read().await.map_err(|error| refusal(error.to_string()))?;
     check_write(&etcd, &node, &snapshot).await?;
 
-    let Some(sheet) = running.map(|report| report.sheet) else { return Ok(()) };
-    let Some(own) = sheet.groups.iter().find(|part| part.node.as_ref() == Some(&sheet.node)) else {
+    let Some(status) = running.map(|report| report.status) else { return Ok(()) };
+    let Some(own) = status.groups.iter().find(|part| part.node.as_ref() == Some(&status.node))
+    else {
         return Ok(());
     };
     let key = Key::Epoch(node.clone());
-    if *node == *sheet.node && snapshot.entries.iter().any(|(found, ..)| *found == key) {
+    if *node == *status.node && snapshot.entries.iter().any(|(found, ..)| *found == key) {
         return Ok(());
     }
 

@@ -171,7 +171,7 @@ fn services(
     let by_pid: HashMap<i32, &FactLine> =
         last.values().filter_map(|fact| Some((fact.started_pid()?, fact))).collect();
     let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
-    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let booted = clock::wall().saturating_sub(clock::boottime().0);
 
     let mut best = HashMap::new();
     for &pid in leaders {
@@ -219,7 +219,7 @@ fn services(
 
 /// Returns the last start or exit of each service in the last run.
 fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
-    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let booted = clock::wall().saturating_sub(clock::boottime().0);
     let mut is_first = |fact: &FactLine| fact.at < booted || fact.begins_run();
     let facts =
         history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();

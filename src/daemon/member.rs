@@ -10,7 +10,7 @@ use woodward_engine::cluster::{Name, Request, Timing};
 
 use crate::cluster::failsafe::Port;
 use crate::cluster::job_claims::JobClaims;
-use crate::cluster::mail::{self, Mail};
+use crate::cluster::reporter::{self, ProblemReporter};
 use crate::cluster::store::etcd::{self, Etcd};
 use crate::cluster::{self, Prepared};
 use crate::net::tls::Files;
@@ -28,7 +28,7 @@ use crate::util::values::fnv1a;
 pub(super) struct Member {
     prepared: Prepared,
     store: Arc<Etcd>,
-    mail: Mail,
+    reporter: ProblemReporter,
 }
 
 /// A node that has joined its cluster.
@@ -75,8 +75,9 @@ pub(super) async fn prepare(
         prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
     let prepared = prepared.with_etcd(store.clone());
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
-    let mail = Mail::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
-    Ok(Some(Member { prepared, store: Arc::new(store), mail }))
+    let reporter =
+        ProblemReporter::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
+    Ok(Some(Member { prepared, store: Arc::new(store), reporter }))
 }
 
 /// Returns this node's name, its etcd client and its failsafe port, without using the network.
@@ -168,9 +169,9 @@ fn shared_settings_hash(settings: &Settings) -> String {
 }
 
 /// Returns the settings for alerts.
-pub(super) fn alert_settings(settings: &Settings, node: &str) -> mail::Settings {
+pub(super) fn alert_settings(settings: &Settings, node: &str) -> reporter::Settings {
     let to = settings.mail_to.split(',').map(str::trim).filter(|to| !to.is_empty());
-    mail::Settings {
+    reporter::Settings {
         to: to.map(str::to_owned).collect(),
         from: Some(settings.mail_from.clone()).filter(|from| !from.is_empty()),
         sendmail: vec![settings.sendmail.display().to_string()],
@@ -250,14 +251,14 @@ impl Member {
         &self,
         monitor: crate::alert::monitor::Monitor,
     ) -> crate::alert::Alerter {
-        self.mail.report_to(monitor)
+        self.reporter.report_to(monitor)
     }
 
     /// Starts the cluster task.
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
         dispatcher
             .save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));
-        let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.mail);
+        let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.reporter);
         Joined { handle, task }
     }
 }

@@ -449,7 +449,7 @@ fn open_record(
     for why in refused {
         record.note("", 0, "settings_refused", why);
     }
-    record.keep();
+    record.flush_events();
     Ok(record)
 }
 
@@ -557,7 +557,7 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
                 "ignored a message from an unauthorized process: pid {pid}, user {uid} ({count} so far)"
             );
             record.note("", 0, "stranger", text);
-            record.keep();
+            record.flush_events();
         }
     }
 }

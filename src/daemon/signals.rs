@@ -77,7 +77,7 @@ async fn forward(handle: &Handle, os: &Os, signal: i32) -> bool {
             "signal {signal} was not forwarded: no `essential` service is running to receive it"
         );
         handle.record().note("", 0, "signal", text);
-        handle.record().keep();
+        handle.record().flush_events();
     }
 
     let is_stop_request = !reached && signal == libc::SIGQUIT;
@@ -263,7 +263,7 @@ async fn apply_on_sighup(
             "the terminal was closed; the trees keep running, and their files are not applied"
                 .to_owned();
         handle.record().note("", 0, "signal", text);
-        return handle.record().keep();
+        return handle.record().flush_events();
     }
 
     // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
@@ -293,7 +293,7 @@ async fn apply_on_sighup(
             print_stderr(&text);
             let last = text.lines().last().unwrap_or_default().to_owned();
             handle.record().note("", 0, "apply_refused", last);
-            handle.record().keep();
+            handle.record().flush_events();
         }
     }
 

@@ -237,7 +237,7 @@ fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Ve
 pub(super) fn record_environment_warnings(record: &Record, warnings: Vec<String>) {
     for text in warnings {
         record.fact(notice("", text).with_part(Notice { environment: true, ..Notice::default() }));
-        record.keep();
+        record.flush_events();
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use nix::fcntl::OFlag;
 
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
 use crate::plan::KillMode;
 use crate::util::input::{READ_TIMEOUT, hang};
@@ -69,9 +69,9 @@ pub fn run(args: super::Args) -> ExitCode {
 
 /// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason
 /// otherwise.
-pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
+pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, ApiError> {
     let cannot = |why: String| {
-        Problem::with_code(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
+        ApiError::with_code(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
     };
     // The new keeper could not watch the services, so it would report them as exited and have them
     // killed.

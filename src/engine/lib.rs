@@ -47,7 +47,9 @@ pub use ordering::queued::QUEUE_STALL;
 #[doc(hidden)]
 pub use records::plan::share;
 pub use recovery::adopt;
-pub use recovery::adopt::{Fate, Found, Saved};
+#[doc(hidden)]
+pub use recovery::adopt::Fate;
+pub use recovery::adopt::{Found, FoundState, Saved};
 #[doc(hidden)]
 pub use requests::impact::Impact;
 #[doc(hidden)]

@@ -23,12 +23,16 @@ pub(crate) fn precise() -> Duration {
 
 /// Returns `CLOCK_BOOTTIME` in milliseconds. This clock keeps running during a suspend, so the
 /// cluster uses it. Its values are valid only on this machine and within one boot.
-pub fn lasting() -> Time {
+pub fn boottime() -> Time {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `t` is a valid place to write to; CLOCK_BOOTTIME exists since Linux 2.6.39.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut t) };
     Time(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
 }
+
+/// The name of [`boottime`] up to version 0.9.
+#[doc(hidden)]
+pub use boottime as lasting;
 
 /// Returns the wall clock in milliseconds since the Unix epoch. It can jump, so use it only for
 /// display.
@@ -40,9 +44,9 @@ pub fn wall() -> u64 {
 /// wall clock is set.
 pub fn ahead() -> i64 {
     loop {
-        let before = lasting();
+        let before = boottime();
         let wall = wall();
-        let after = lasting();
+        let after = boottime();
         // Retry if this thread was paused between the readings. The pause would look like a clock
         // change.
         if after.since(before) < MAX_READ_TIME {

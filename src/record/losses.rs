@@ -72,7 +72,7 @@ impl Record {
 
     fn open_loss(&self, subject: String, text: String, millis: u64) {
         self.fact(loss_event(EventKind::NotKept, &subject, text, Some(clock::wall() + millis)));
-        self.keep();
+        self.flush_events();
 
         let reported = self.0.storage_problems.locked().get(&subject).cloned();
         let record = Arc::downgrade(&self.0);
@@ -85,7 +85,7 @@ impl Record {
             if record.0.storage_problems.locked().get(&subject) == reported.as_ref() {
                 let text = format!("no further {subject} was found");
                 record.fact(loss_event(EventKind::KeptAgain, &subject, text, None));
-                record.keep();
+                record.flush_events();
             }
         }));
     }
@@ -135,7 +135,7 @@ impl Record {
                     .with_part(marks),
             );
         }
-        self.keep();
+        self.flush_events();
         tokio::time::sleep(FOLLOWER_GRACE).await;
     }
 
@@ -143,7 +143,7 @@ impl Record {
         let text = format!("exiting with unwritten data: {text}");
         let marks = Marks { subject, at_exit: true, ..Marks::default() };
         self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with_part(marks));
-        self.keep();
+        self.flush_events();
     }
 
     /// Repairs the history if it has been deleted or replaced. Otherwise the next event would.

@@ -323,7 +323,7 @@ impl Record {
     }
 
     /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the
-    /// sinks with the next [`Record::keep`].
+    /// sinks with the next [`Record::flush_events`].
     pub fn fact(&self, line: FactLine) {
         self.0.record_event(line);
     }
@@ -341,7 +341,7 @@ impl Record {
     /// Passes the events recorded since the last call to the run state, the history and the
     /// journal. The dispatcher calls this once per turn, before it answers any request, so that
     /// a batch of events costs one system call per destination.
-    pub fn keep(&self) {
+    pub fn flush_events(&self) {
         self.0.flush_events();
     }
 
@@ -362,7 +362,7 @@ impl Record {
             FactLine::note(clock::wall(), 0, "", 0, kind.name(), text)
                 .with_part(Marks { subject: Some(subject), ..Marks::default() }),
         );
-        self.keep();
+        self.flush_events();
     }
 
     /// Returns the events in memory that follow number `seq`, oldest first, except those of
@@ -396,7 +396,7 @@ impl Record {
     /// Returns the events of all daemons from the history, or the events in memory if there is no
     /// history. Reading can be slow, so it runs on a blocking thread.
     pub async fn history(&self) -> Vec<FactLine> {
-        self.keep();
+        self.flush_events();
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.flushed()).await;
         let read = match self.0.places.history.clone() {
             Some(dir) => {
@@ -603,7 +603,7 @@ impl Record {
     /// Flushes all lines and events at daemon shutdown. Waits at most `flush_within` for the sinks,
     /// so that a hung disk does not block the exit.
     pub async fn close(&self) {
-        self.keep();
+        self.flush_events();
         self.settled().await;
         self.0.sinks.drain_journal();
         self.wait_for_sinks().await;
@@ -628,7 +628,7 @@ impl Record {
 
     /// Like [`Record::close`], but for a daemon that may record more afterwards.
     pub(crate) async fn flush(&self) {
-        self.keep();
+        self.flush_events();
         self.settled().await;
         self.wait_for_sinks().await;
     }

@@ -442,13 +442,13 @@ impl Faults {
             format!("chaos: {text}"),
         ));
         // Flush now, because no turn of the dispatcher may follow.
-        self.0.record.keep();
+        self.0.record.flush_events();
         Done { generation, text }
     }
 
     fn note(&self, path: &str, generation: u64, text: String) {
         self.0.record.note(path, generation, "chaos", text);
-        self.0.record.keep();
+        self.0.record.flush_events();
     }
 
     fn lock(&self) -> MutexGuard<'_, ActiveFaults> {

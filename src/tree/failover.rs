@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use woodward_engine::cluster::group::{Earned, Failback, Fencing};
+use woodward_engine::cluster::group::{Failback, FailbackConditions, Fencing};
 use woodward_engine::cluster::{self, Name, Timing};
 
 use super::checks::hints;
@@ -272,7 +272,7 @@ impl FailoverReader<'_> {
         let failback = match mode {
             "never" => Failback::Never,
             "manual" => Failback::Manual,
-            _ => Failback::Earned(Earned {
+            _ => Failback::FailbackConditions(FailbackConditions {
                 steady: time("steady", 5),
                 quiet: time("quiet", 10),
                 flap: time("flap", 60),

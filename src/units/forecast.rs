@@ -78,7 +78,7 @@ pub struct Model {
 
 /// The predicted effect on one unit, and its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fate {
+pub struct UnitChange {
     /// The name of the unit.
     pub unit: String,
     /// The effect on the unit.
@@ -86,6 +86,10 @@ pub struct Fate {
     /// The cause of the effect.
     pub because: Because,
 }
+
+/// The name of [`UnitChange`] up to version 0.9.
+#[doc(hidden)]
+pub use UnitChange as Fate;
 
 /// The effect of an apply on a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,7 +130,7 @@ pub enum Because {
 pub struct Forecast {
     /// All affected units: first the stops in stop order, then the restarts and starts in start
     /// order, then the units that are only reread.
-    pub fates: Vec<Fate>,
+    pub fates: Vec<UnitChange>,
 }
 
 impl Model {
@@ -389,7 +393,7 @@ pub(crate) fn forecast_with_pending(
         .cloned()
         .collect();
     let stops = old.order(gone.iter().cloned());
-    fates.extend(stops.into_iter().rev().map(|unit| Fate {
+    fates.extend(stops.into_iter().rev().map(|unit| UnitChange {
         unit,
         what: What::Stop,
         because: Because::Gone,
@@ -419,7 +423,7 @@ pub(crate) fn forecast_with_pending(
         if restart && can_restart(name) {
             changed.insert(name.clone(), because);
         } else {
-            reread.push(Fate { unit: name.clone(), what: What::Reread, because });
+            reread.push(UnitChange { unit: name.clone(), what: What::Reread, because });
         }
     }
 
@@ -462,7 +466,7 @@ pub(crate) fn forecast_with_pending(
     reread.retain(|fate| !begins.contains_key(&fate.unit) && !gone.contains(&fate.unit));
     for unit in new.order(begins.keys().cloned()) {
         if let Some((what, because)) = begins.remove(&unit) {
-            fates.push(Fate { unit, what, because });
+            fates.push(UnitChange { unit, what, because });
         }
     }
     fates.extend(reread);
@@ -530,8 +534,9 @@ impl Forecast {
     /// Returns the units that restart because of their own changes. systemd propagates their
     /// restarts to the rest.
     pub fn roots(&self) -> Vec<&str> {
-        let direct =
-            |fate: &&Fate| fate.what == What::Restart && matches!(fate.because, Because::Keys(_));
+        let direct = |fate: &&UnitChange| {
+            fate.what == What::Restart && matches!(fate.because, Because::Keys(_))
+        };
         self.fates.iter().filter(direct).map(|fate| fate.unit.as_str()).collect()
     }
 }

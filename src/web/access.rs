@@ -28,7 +28,7 @@ use serde::Deserialize;
 use super::accounts::{Accounts, Role};
 use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::net::renewed::Reloadable;
 use crate::util::report::Code;
 
@@ -109,7 +109,7 @@ pub enum Login {
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
-    problem: Problem,
+    problem: ApiError,
 }
 
 impl IntoResponse for Refusal {
@@ -119,7 +119,7 @@ impl IntoResponse for Refusal {
 }
 
 /// Returns an error response with this status.
-pub fn refused(status: StatusCode, problem: Problem) -> Refusal {
+pub fn refused(status: StatusCode, problem: ApiError) -> Refusal {
     Refusal { status, problem }
 }
 
@@ -182,14 +182,17 @@ impl Access {
             let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(
                 StatusCode::MISDIRECTED_REQUEST,
-                Problem::with_code(Code::NotPermitted, error).hint(hint),
+                ApiError::with_code(Code::NotPermitted, error).hint(hint),
             ));
         }
 
         let elsewhere = || {
             let error = "cannot accept a cross-origin request";
             let hint = "if you use a proxy, make it forward the Host header unchanged";
-            refused(StatusCode::FORBIDDEN, Problem::with_code(Code::NotPermitted, error).hint(hint))
+            refused(
+                StatusCode::FORBIDDEN,
+                ApiError::with_code(Code::NotPermitted, error).hint(hint),
+            )
         };
         let changes = !matches!(*method, Method::GET | Method::HEAD);
         if let Some(origin) = text(header::ORIGIN).filter(|_| changes) {
@@ -270,7 +273,7 @@ impl Access {
                 format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(
                 StatusCode::FORBIDDEN,
-                Problem::with_code(Code::NotPermitted, error).hint(hint),
+                ApiError::with_code(Code::NotPermitted, error).hint(hint),
             ));
         }
 
@@ -279,7 +282,7 @@ impl Access {
         let shown =
             visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
         if changes && !visitor.has_credentials && !shown {
-            let problem = Problem::with_code(
+            let problem = ApiError::with_code(
                 Code::NotPermitted,
                 "cannot do that: this page belongs to an earlier login session",
             )
@@ -323,11 +326,11 @@ impl Access {
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                Problem::with_code(Code::NotPermitted, "cannot log in: wrong name or password"),
+                ApiError::with_code(Code::NotPermitted, "cannot log in: wrong name or password"),
             )),
             None => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                Problem::with_code(
+                ApiError::with_code(
                     Code::NotPermitted,
                     "cannot log in: this link is not valid for the running web console",
                 )

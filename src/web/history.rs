@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::control::client::MISSING;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::stored_output;
@@ -115,7 +115,7 @@ impl Stored {
         &self,
         address: &str,
         params: &[(String, String)],
-    ) -> Result<Value, Problem> {
+    ) -> Result<Value, ApiError> {
         let since = number::<u64>(params, "since")?;
         let now = clock::wall();
         if address == "incidents" {
@@ -135,7 +135,7 @@ impl Stored {
         for path in &self.paths {
             let last = trees.iter().find(|last| last.rows.iter().any(|row| row.path == *path));
             let unknown = || {
-                Problem::new(MISSING, format!("cannot find {path}: no such path in the history"))
+                ApiError::new(MISSING, format!("cannot find {path}: no such path in the history"))
             };
             let last = last.ok_or_else(unknown)?;
 
@@ -179,7 +179,7 @@ impl Stored {
         why
     }
 
-    fn incidents(&self, query: &Query) -> Result<Incidents, Problem> {
+    fn incidents(&self, query: &Query) -> Result<Incidents, ApiError> {
         let mut found = Incidents { since: query.since, ..Incidents::default() };
         for (name, kept) in
             offline::histories(&self.histories.host, self.histories.state.as_deref())
@@ -191,7 +191,7 @@ impl Stored {
                 Ok(more) => found = found.merge(more),
                 Err(error) if self.paths.iter().any(|path| is_within(path, &name)) => {
                     let message = format!("cannot read the history of {name}: {error}");
-                    return Err(Problem::with_code(Code::Failed, message));
+                    return Err(ApiError::with_code(Code::Failed, message));
                 }
                 Err(_) => {}
             }
@@ -218,11 +218,11 @@ pub(super) fn merge(mut one: Value, other: Value) -> Value {
 fn number<T: std::str::FromStr>(
     params: &[(String, String)],
     name: &str,
-) -> Result<Option<T>, Problem> {
+) -> Result<Option<T>, ApiError> {
     let text =
         params.iter().find(|(key, text)| key == name && !text.is_empty()).map(|(_, text)| text);
     let invalid = || {
-        Problem::with_code(
+        ApiError::with_code(
             Code::Usage,
             format!("cannot handle the request: `{name}=` is not a valid number"),
         )

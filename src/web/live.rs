@@ -35,7 +35,7 @@ use super::is_unsupported;
 use super::past::{self, Sample, UsageHistory};
 use super::problems::AllProblems;
 use crate::control::client::{self, Answers, Endpoint, encode};
-use crate::control::message::{Dropped, Problem};
+use crate::control::message::{ApiError, Dropped};
 use crate::control::places::Host;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
@@ -66,7 +66,7 @@ pub struct Live {
     frames: broadcast::Sender<Bytes>,
     /// Requests a full status update, because a page has opened or has missed messages.
     refresh: Notify,
-    daemons: Mutex<Result<Answers, Problem>>,
+    daemons: Mutex<Result<Answers, ApiError>>,
     usage_history: UsageHistory,
     absent: AbsentTrees,
 }
@@ -83,7 +83,7 @@ impl Live {
         host: Host,
         history: Option<Arc<Histories>>,
     ) -> Arc<Live> {
-        let daemons = Mutex::new(Err(Problem::with_code(
+        let daemons = Mutex::new(Err(ApiError::with_code(
             Code::TryAgain,
             "cannot show the status yet: the web console has just started",
         )));
@@ -114,7 +114,7 @@ impl Live {
     /// running.
     pub(super) async fn stored(
         &self,
-        answers: &Result<Answers, Problem>,
+        answers: &Result<Answers, ApiError>,
         paths: &[&str],
     ) -> Option<Stored> {
         let histories = self.absent.history.clone()?;
@@ -139,7 +139,7 @@ impl Live {
     }
 
     /// Returns the event which tells a page that no daemon answers.
-    async fn away_frame(&self, problem: &Problem) -> Bytes {
+    async fn away_frame(&self, problem: &ApiError) -> Bytes {
         let mut event = json!(problem);
         let absent = self.absent_trees(&[], true).await;
         event["open"] = json!(AllProblems::of_status(&absent));
@@ -147,7 +147,7 @@ impl Live {
         sse_frame("away", &event.to_string())
     }
 
-    async fn broadcast_away(&self, problem: &Problem) {
+    async fn broadcast_away(&self, problem: &ApiError) {
         if self.frames.receiver_count() > 0 {
             // The last page may have been closed meanwhile.
             let _ = self.frames.send(self.away_frame(problem).await);
@@ -155,12 +155,12 @@ impl Live {
     }
 
     /// Returns the daemons that were found most recently, or searches again if there were none.
-    pub async fn endpoints(&self) -> Result<Vec<Endpoint>, Problem> {
+    pub async fn endpoints(&self) -> Result<Vec<Endpoint>, ApiError> {
         self.answers().await.map(|answers| answers.endpoints)
     }
 
     /// Like [`Live::endpoints`], but also says why other daemons did not answer.
-    pub async fn answers(&self) -> Result<Answers, Problem> {
+    pub async fn answers(&self) -> Result<Answers, ApiError> {
         let known = self.daemons.locked().clone();
         // An additional socket may belong to a daemon that was being replaced during the last
         // search.
@@ -220,7 +220,7 @@ impl Live {
 
     /// Broadcasts changes until the set of daemons changes. If some stop responding, returns the
     /// remaining ones.
-    async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, Problem> {
+    async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, ApiError> {
         let Answers { endpoints, silent } = answers;
         self.absent.note_running(&tree_ids(endpoints));
         let mut others = pin!(self.wait_for_daemon_change(answers));
@@ -376,7 +376,7 @@ impl Live {
     fn broadcast_status(
         &self,
         endpoints: &[Endpoint],
-        silent: Option<&Problem>,
+        silent: Option<&ApiError>,
         known: Option<Report>,
         rows: Report,
         open: &AllProblems,
@@ -499,7 +499,7 @@ fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
 /// Asks each daemon for its status and its list of problems.
 async fn ask_status_and_problems(
     endpoints: &[Endpoint],
-) -> Vec<Result<(Report, AllProblems), Problem>> {
+) -> Vec<Result<(Report, AllProblems), ApiError>> {
     let (reports, lists) = tokio::join!(
         client::ask_all::<Report>(endpoints, "/v1/status"),
         client::ask_all::<ProblemList>(endpoints, "/v1/problems"),
@@ -523,8 +523,8 @@ async fn warnings(endpoints: &[Endpoint]) -> Vec<serde_json::Value> {
     answers.into_iter().flatten().flat_map(own).collect()
 }
 
-fn daemon_exited(socket: &Path) -> Problem {
-    Problem::with_code(
+fn daemon_exited(socket: &Path) -> ApiError {
+    ApiError::with_code(
         Code::NoDaemon,
         format!("cannot reach the daemon at {}: it has exited", socket.display()),
     )
@@ -608,7 +608,7 @@ mod tests {
                     Some("/v1/up") => (200, r#"{"up":true,"missing":[]}"#.to_owned()),
                     _ => (
                         422,
-                        serde_json::to_string(&Problem::with_code(Code::Usage, "cannot answer"))
+                        serde_json::to_string(&ApiError::with_code(Code::Usage, "cannot answer"))
                             .unwrap(),
                     ),
                 };
@@ -696,7 +696,7 @@ mod tests {
         // hang.
         let mut before = answers.clone();
         before.endpoints.insert(0, Endpoint { socket: hangs, ..answers.endpoints[0].clone() });
-        answers.silent = Some(Problem::with_code(Code::TryAgain, "cannot hear from the daemon"));
+        answers.silent = Some(ApiError::with_code(Code::TryAgain, "cannot hear from the daemon"));
 
         for answers in [before, answers] {
             assert_eq!(ask("status", "", &answers).await, Ok(200));

@@ -22,7 +22,7 @@ use super::history::Stored;
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
-use crate::control::message::{Dropped, Problem};
+use crate::control::message::{ApiError, Dropped};
 use crate::control::{comes_after, target};
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
@@ -95,15 +95,18 @@ struct Batch {
 type Source<'a> = (&'a Endpoint, String);
 
 impl LogQuery {
-    fn filter(&self) -> Result<Filter, Problem> {
+    fn filter(&self) -> Result<Filter, ApiError> {
         let options = Options { since: None, until: None, grep: self.grep.clone() };
-        let filter = Filter::new(&options).map_err(|failure| Problem {
+        let filter = Filter::new(&options).map_err(|failure| ApiError {
             hint: failure.hint,
-            ..Problem::with_code(failure.code, failure.message.replacen("--grep", "the pattern", 1))
+            ..ApiError::with_code(
+                failure.code,
+                failure.message.replacen("--grep", "the pattern", 1),
+            )
         })?;
         let (since, until) = (self.since.unwrap_or(0), self.until.unwrap_or(u64::MAX));
         if since > until {
-            return Err(Problem::with_code(
+            return Err(ApiError::with_code(
                 Code::Usage,
                 "cannot use this time range: it ends before it begins",
             ));
@@ -120,7 +123,7 @@ impl LogQuery {
         &self,
         answers: &'a Answers,
         stored: &[String],
-    ) -> Result<Vec<Source<'a>>, Problem> {
+    ) -> Result<Vec<Source<'a>>, ApiError> {
         let mut paths = self.paths();
         let is_all = paths.is_empty();
         paths.retain(|path| !stored.iter().any(|other| other == path));
@@ -128,7 +131,7 @@ impl LogQuery {
             |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
         if let Some(path) = paths.iter().find(is_unknown) {
             let unknown =
-                || Problem::new(MISSING, format!("cannot find {path}: no daemon runs it"));
+                || ApiError::new(MISSING, format!("cannot find {path}: no daemon runs it"));
             return Err(answers.silent.clone().unwrap_or_else(unknown));
         }
         let source = |endpoint: &'a Endpoint| {
@@ -144,12 +147,14 @@ impl LogQuery {
         &self,
         answers: &Answers,
         stored: Option<Stored>,
-    ) -> Result<Found, Problem> {
+    ) -> Result<Found, ApiError> {
         let filter = self.filter()?;
         let count = self.n.unwrap_or(DEFAULT_LINES);
         if count > MAX_LINES {
             let error = format!("cannot return {count} lines: the limit is {MAX_LINES}");
-            return Err(Problem::with_code(Code::Usage, error).hint("use `woodward logs` for more"));
+            return Err(
+                ApiError::with_code(Code::Usage, error).hint("use `woodward logs` for more")
+            );
         }
 
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
@@ -221,7 +226,7 @@ impl LogQuery {
         };
 
         let mut found = spawn_blocking(run).await.map_err(|error| {
-            Problem::with_code(Code::Failed, format!("cannot search the logs: {error}"))
+            ApiError::with_code(Code::Failed, format!("cannot search the logs: {error}"))
         })?;
         found.warnings.extend(warnings);
         Ok(Found { stored: stored_paths, live: !sources.is_empty(), ..found })
@@ -232,7 +237,7 @@ impl LogQuery {
     /// or when the user loses access.
     pub(super) fn stream(
         self,
-        answers: Result<Answers, Problem>,
+        answers: Result<Answers, ApiError>,
         stored: Option<Stored>,
         is_let_in: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Response {
@@ -247,16 +252,16 @@ impl LogQuery {
     async fn serve(
         &self,
         mut page: Sender<Bytes, Infallible>,
-        answers: Result<Answers, Problem>,
+        answers: Result<Answers, ApiError>,
         stored: Option<Stored>,
         is_let_in: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<(), SendError> {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
         let begun = async {
-            let answers = answers.as_ref().map_err(Problem::clone)?;
+            let answers = answers.as_ref().map_err(ApiError::clone)?;
             let found = self.search(answers, stored).await?;
             let sources = self.sources(answers, &found.stored)?;
-            Ok::<_, Problem>((found, self.filter()?, sources))
+            Ok::<_, ApiError>((found, self.filter()?, sources))
         };
         let (found, filter, sources) = match begun.await {
             Ok(begun) => begun,

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::control::client::{self, Endpoint, encode};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::{comes_after, json_lines_response};
 use crate::record::Line;
 use crate::record::analysis::availability::Availability;
@@ -45,7 +45,7 @@ impl MergedQuery<'_> {
         format!("/v1/{}?{}{more}", self.address, pairs.join("&"))
     }
 
-    async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, Problem> {
+    async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, ApiError> {
         let received: Vec<Value> =
             client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
         // Only events and lines have a timestamp. Other items keep their order.
@@ -83,7 +83,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the merged items of the given daemons.
-    pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, Problem> {
+    pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, ApiError> {
         let mut received = Vec::new();
         for endpoint in there {
             received.push(self.fetch(endpoint, false).await);
@@ -92,7 +92,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the availability figures of all daemons, for a period that spans all of theirs.
-    pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, Problem> {
+    pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, ApiError> {
         let mut received = Vec::new();
         for endpoint in there {
             received.push(
@@ -109,7 +109,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the incidents of all daemons. The limit `n` applies to each daemon.
-    pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, Problem> {
+    pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, ApiError> {
         let mut results = Vec::new();
         for endpoint in there {
             results
@@ -124,7 +124,7 @@ impl MergedQuery<'_> {
         &self,
         there: &[Endpoint],
         is_let_in: impl Fn() -> bool + Send + 'static,
-    ) -> Result<axum::response::Response, Problem> {
+    ) -> Result<axum::response::Response, ApiError> {
         let mut received = Vec::new();
         for endpoint in there {
             let answer =
@@ -168,8 +168,8 @@ impl MergedQuery<'_> {
 
 /// Returns the successful results, or the first error if there are none.
 pub(super) fn successes_or_first_error<T>(
-    received: Vec<Result<T, Problem>>,
-) -> Result<Vec<T>, Problem> {
+    received: Vec<Result<T, ApiError>>,
+) -> Result<Vec<T>, ApiError> {
     let mut all = Vec::new();
     let mut refused = None;
     for result in received {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::is_unsupported;
 use crate::control::client::Endpoint;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Report;
@@ -34,9 +34,9 @@ impl AllProblems {
     /// daemon keeps no list.
     pub(super) fn of_daemon(
         endpoint: &Endpoint,
-        response: Result<ProblemList, Problem>,
+        response: Result<ProblemList, ApiError>,
         report: &Report,
-    ) -> Result<AllProblems, Problem> {
+    ) -> Result<AllProblems, ApiError> {
         let first_tree = endpoint.daemon.trees.first().map_or("", String::as_str);
         match response {
             Ok(list) => Ok(AllProblems::of_list(list, first_tree)),

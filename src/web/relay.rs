@@ -16,7 +16,7 @@ use super::accounts::Role;
 use super::merged::{MergedQuery, successes_or_first_error};
 use crate::control::actions;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
-use crate::control::message::{Problem, Up};
+use crate::control::message::{ApiError, Up};
 use crate::record::format::is_within;
 use crate::util::report::Code;
 
@@ -34,12 +34,12 @@ pub struct Route {
 
 impl Route {
     /// Refuses parameters that the route does not allow.
-    pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), Problem> {
+    pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), ApiError> {
         match params
             .iter()
             .find(|(name, _)| name != "tree" && !self.params.contains(&name.as_str()))
         {
-            Some((name, _)) => Err(Problem::with_code(
+            Some((name, _)) => Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot handle the request: unknown `{name}=` in the query"),
             )),
@@ -135,7 +135,7 @@ pub async fn relay(
     Answers { endpoints, silent }: &Answers,
     visitor: &str,
     is_let_in: impl Fn() -> bool + Send + 'static,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let (tree, mut params): (Vec<_>, Vec<_>) =
         query.into_iter().partition(|(name, _)| name == "tree");
     route.check(&params)?;
@@ -149,7 +149,7 @@ pub async fn relay(
         let trees: Vec<&str> =
             daemons().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(Problem::with_code(Code::Usage, error).hint(format!(
+        return Err(ApiError::with_code(Code::Usage, error).hint(format!(
             "name the tree, as in {address}?tree={}",
             trees.first().unwrap_or(&"")
         )));
@@ -161,7 +161,7 @@ pub async fn relay(
     {
         // Do not fall back to another daemon, which would apply different files.
         let unknown = || {
-            Problem::new(
+            ApiError::new(
                 MISSING,
                 format!("cannot find the tree {tree}: no daemon on this host runs it"),
             )
@@ -208,7 +208,7 @@ pub async fn relay(
 
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away.unwrap_or_else(|| {
-        Problem::with_code(
+        ApiError::with_code(
             Code::Usage,
             "cannot handle the request: no daemon provides this resource",
         )
@@ -237,8 +237,8 @@ pub async fn relay(
 async fn query_all(
     question: MergedQuery<'_>,
     there: &[Endpoint],
-    mut away: Option<Problem>,
-) -> Result<Response, Problem> {
+    mut away: Option<ApiError>,
+) -> Result<Response, ApiError> {
     if let (true, Some(away)) = (there.is_empty(), &away) {
         return Err(away.clone());
     }
@@ -301,7 +301,7 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
     Value::Array(all)
 }
 
-async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
+async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, ApiError> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(64);
     // The future owns the sender, so the channel closes when it finishes.
     let read = async move {
@@ -323,7 +323,7 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
 
 /// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for
 /// a login.
-pub fn error_response(problem: Problem) -> Refusal {
+pub fn error_response(problem: ApiError) -> Refusal {
     let status = match problem.code {
         64 => StatusCode::BAD_REQUEST,
         69 | 75 => StatusCode::SERVICE_UNAVAILABLE,
@@ -335,13 +335,13 @@ pub fn error_response(problem: Problem) -> Refusal {
 
 /// Removes the quoted source lines from a tree file error, because they may contain secrets. The
 /// location is kept.
-fn strip_source_lines(problem: Problem) -> Problem {
+fn strip_source_lines(problem: ApiError) -> ApiError {
     let is_line = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());
         line.starts_with(' ') && rest.trim_start().starts_with('|')
     };
     let error: Vec<&str> = problem.error.lines().filter(|line| !is_line(line)).collect();
-    Problem { error: error.join("\n"), ..problem }
+    ApiError { error: error.join("\n"), ..problem }
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use super::logs::LogQuery;
 use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
 use crate::control::client::{Answers, MISSING};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::net::server::serve_client;
 use crate::record::analysis::condition::Report;
 use crate::util::report::Code;
@@ -138,7 +138,7 @@ async fn require_login(
         } else {
             (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started")
         };
-        let problem = Problem::with_code(
+        let problem = ApiError::with_code(
             Code::NotPermitted,
             "cannot handle the request: you are not logged in",
         )
@@ -161,7 +161,7 @@ async fn adapt_stream(
     let is_polled = request.headers().contains_key(POLL_HEADER);
     if is_polled && !console.polled.has_room(&visitor.name) {
         let problem =
-            Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
+            ApiError::with_code(Code::TryAgain, "cannot open another stream: too many are open");
         return relay::error_response(problem.hint("close some windows of the console"))
             .into_response();
     }
@@ -204,7 +204,7 @@ async fn not_found(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
     refused(
         StatusCode::NOT_FOUND,
-        Problem::with_code(Code::Usage, error).hint("try /, /metrics or /v1/status"),
+        ApiError::with_code(Code::Usage, error).hint("try /, /metrics or /v1/status"),
     )
 }
 
@@ -324,7 +324,7 @@ async fn forward_to_daemon(
     headers: HeaderMap,
 ) -> HandlerResult {
     let Some(route) = relay::route(&method, &address) else {
-        let problem = Problem::new(
+        let problem = ApiError::new(
             MISSING,
             format!(
                 "cannot serve {method} /v1/{address}: the web console does not offer this endpoint"
@@ -361,7 +361,7 @@ async fn forward_to_daemon(
     let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
     let live = serde_json::from_slice(&body).map_err(|error| {
         let message = format!("cannot read the response of the daemon: {error}");
-        relay::error_response(Problem::with_code(Code::TryAgain, message))
+        relay::error_response(ApiError::with_code(Code::TryAgain, message))
     })?;
     Ok(Json(history::merge(live, recorded)).into_response())
 }
@@ -370,10 +370,10 @@ async fn forward_to_daemon(
 /// trees.
 async fn ask_history(
     live: &Live,
-    answers: &Result<Answers, Problem>,
+    answers: &Result<Answers, ApiError>,
     address: &str,
     query: &[(String, String)],
-) -> Result<Option<serde_json::Value>, Problem> {
+) -> Result<Option<serde_json::Value>, ApiError> {
     let value = |wanted: &str| {
         query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     };
@@ -392,7 +392,7 @@ async fn ask_history(
     let answer = spawn_blocking(move || stored.answer(&address, &query)).await;
     answer
         .map_err(|error| {
-            Problem::with_code(Code::Failed, format!("cannot read the history: {error}"))
+            ApiError::with_code(Code::Failed, format!("cannot read the history: {error}"))
         })?
         .map(Some)
 }

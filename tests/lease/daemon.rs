@@ -66,7 +66,7 @@ impl Daemon {
     fn arm(&mut self) {
         if let Some(hold) = self.hold {
             self.number += 1;
-            let deadline = Time(os::clock::lasting().0 + hold.as_millis() as u64);
+            let deadline = Time(os::clock::boottime().0 + hold.as_millis() as u64);
             self.lease.arm(self.term, self.number, deadline);
         }
     }

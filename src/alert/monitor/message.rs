@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::finding::Finding;
 use super::ledger::{Item, Occasion};
 use super::tracker::{Label, Phase};
-use crate::alert::notification::{Alert, Course, Notification, clip, one_line};
+use crate::alert::notification::{Alert, AlertResolution, Notification, clip, one_line};
 use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::record::analysis::problems::{Severity, name_first};
 use crate::record::events::kinds::EventKind;
@@ -179,15 +179,15 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
         course,
     };
     if item.problem.is_event {
-        return vec![alert(&item.problem.label.kind, &item.problem.label, Course::Once)];
+        return vec![alert(&item.problem.label.kind, &item.problem.label, AlertResolution::Once)];
     }
 
     let course = |label: &Label| match label.kind {
-        ProblemKind::TreeEnded => Course::Unattended,
-        _ if fault.cluster.is_some() => Course::Unattended,
-        _ => Course::Lasting,
+        ProblemKind::TreeEnded => AlertResolution::Unattended,
+        _ if fault.cluster.is_some() => AlertResolution::Unattended,
+        _ => AlertResolution::Lasting,
     };
-    let ended = item.ended_label().map(|label| (label, Course::Over));
+    let ended = item.ended_label().map(|label| (label, AlertResolution::Over));
     let open = item.after.as_ref().map(|label| (label, course(label)));
 
     let mut alerts = Vec::new();

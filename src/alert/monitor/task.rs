@@ -404,7 +404,7 @@ impl Task {
     fn record(&self, event: FactLine) {
         if let Some(runtime) = &self.runtime {
             runtime.record().fact(event);
-            runtime.record().keep();
+            runtime.record().flush_events();
         }
     }
 

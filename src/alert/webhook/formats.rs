@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
 
-use super::super::notification::{Alert, Course, Notification, clip};
+use super::super::notification::{Alert, AlertResolution, Notification, clip};
 use crate::record::analysis::problems::Severity;
 use crate::record::format::rfc3339;
 use crate::settings::WebhookFormat;
@@ -142,7 +142,7 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
     // The end of an alert is repeated for a while, and must not end the alert if it has fired
     // again.
     let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();
-    alerts.stable_sort_by_key(|alert| alert.course != Course::Over);
+    alerts.stable_sort_by_key(|alert| alert.course != AlertResolution::Over);
     let latest: BTreeMap<_, &Alert> = alerts
         .into_iter()
         .map(|alert| ((&alert.kind, &alert.path, alert.severity), alert))
@@ -150,9 +150,9 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
 
     let alert = |problem: &Alert| {
         let ends = match problem.course {
-            Course::Over => now,
-            Course::Lasting | Course::Once => now + 10 * MINUTE,
-            Course::Unattended => now + 24 * 60 * MINUTE,
+            AlertResolution::Over => now,
+            AlertResolution::Lasting | AlertResolution::Once => now + 10 * MINUTE,
+            AlertResolution::Unattended => now + 24 * 60 * MINUTE,
         };
         let mut labels = json!({ "alertname": format!("woodward_{}", problem.kind), "severity": problem.severity.name() });
         let node = notification.fields["node"].as_str().unwrap_or_default();

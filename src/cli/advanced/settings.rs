@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::daemon::alerts;
 use crate::daemon::trees::{cannot_read_settings, variable};
@@ -104,7 +104,7 @@ fn settings_of_daemon(
     client: &Client,
     endpoint: &Endpoint,
     here: &Loaded,
-) -> Result<DaemonSettings, Problem> {
+) -> Result<DaemonSettings, ApiError> {
     let all = client.call(endpoint, routes::settings())?;
     let line = |setting: Setting| {
         // A value from `--set` overrides the files and the environment, so it is not compared with
@@ -123,16 +123,16 @@ fn settings_of_daemon(
     })
 }
 
-fn format_settings(sheet: &DaemonSettings) -> String {
-    let mut out = match &sheet.socket {
-        Some(socket) => format!("{} at {}\n", sheet.trees.join(", "), socket.display()),
+fn format_settings(status: &DaemonSettings) -> String {
+    let mut out = match &status.socket {
+        Some(socket) => format!("{} at {}\n", status.trees.join(", "), socket.display()),
         None => "woodward is not running; a new daemon would use these settings:\n".to_owned(),
     };
     let key = keys::names().map(str::len).max().unwrap_or_default();
     let value =
-        sheet.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
+        status.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
     let value = value.max().unwrap_or_default().min(24);
-    for SettingRow { setting, now } in &sheet.settings {
+    for SettingRow { setting, now } in &status.settings {
         out.push_str(&format!(
             "  {:<key$}  {:<value$}  {}\n",
             setting.key,
@@ -170,12 +170,12 @@ mod tests {
             setting: setting("7", "default"),
             now: Some(setting("3", "/etc/woodward/woodward.toml:4")),
         };
-        let sheet = DaemonSettings {
+        let status = DaemonSettings {
             trees: vec!["acs".to_owned()],
             socket: Some(PathBuf::from("/run/woodward/acs.sock")),
             settings: vec![line],
         };
-        insta::assert_snapshot!(format_settings(&sheet), @r"
+        insta::assert_snapshot!(format_settings(&status), @r"
         acs at /run/woodward/acs.sock
           history_keep            7  default
                              now  3  /etc/woodward/woodward.toml:4

@@ -11,7 +11,7 @@ use super::selection::{Selection, is_pattern};
 use super::sequence::in_optional_order;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{Problem, Step, WithCutWork};
+use crate::control::message::{ApiError, Step, WithCutWork};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::ChildPath;
@@ -225,7 +225,7 @@ fn refusal(
     endpoint: &Endpoint,
     request: &ChildRequest<'_>,
     path: &str,
-) -> Option<Problem> {
+) -> Option<ApiError> {
     let query: Vec<_> = request.query.iter().filter(|(name, _)| name != "now").cloned().collect();
     let mut response =
         client.call(endpoint, routes::refusal(request.command, path).with_all("", &query)).ok()?;
@@ -266,7 +266,7 @@ pub(in crate::cli) fn send_all(
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.
-    let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
+    let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, ApiError>> = HashMap::new();
 
     let mut unsaved_stops = Vec::new();
     // A restart would probably make the running replicas of a failed service fail too.
@@ -373,7 +373,7 @@ pub(in crate::cli) fn send_all(
 /// Reports the replicas that were not restarted because another one had failed.
 fn report_left_running(paths: &[String], json: bool) {
     let problem = |names: &str| {
-        Problem::with_code(
+        ApiError::with_code(
             Code::Failed,
             format!("left {names} running, because the restart of another replica failed"),
         )
@@ -481,7 +481,7 @@ fn send_one(
 }
 
 /// Asks the daemon what applying its tree files would change now.
-fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
+fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, ApiError> {
     let steps = client.steps(endpoint, routes::apply().flag("dry_run", true))?;
     let forecast = |step| if let Step::Forecast(forecast) = step { Some(forecast) } else { None };
     Ok(steps.into_iter().filter_map(forecast).collect())
@@ -491,7 +491,7 @@ fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, 
 /// restart uses the applied configuration, not the file. `is_known` returns whether the running
 /// tree has a path.
 fn unapplied_changes_hint(
-    forecasts: &Result<Vec<Forecast>, Problem>,
+    forecasts: &Result<Vec<Forecast>, ApiError>,
     path: &str,
     is_known: &dyn Fn(&str) -> bool,
 ) -> Option<String> {

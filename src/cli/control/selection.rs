@@ -6,7 +6,7 @@ use glob::{MatchOptions, Pattern};
 
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
 use crate::record::view::Row;
@@ -140,7 +140,11 @@ impl Selection {
 
 /// Replaces the hint for a missing path with a pattern, if several services have that name and a
 /// number.
-pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Problem) -> Problem {
+pub(in crate::cli) fn suggest_replicas(
+    client: &Client,
+    asked: &str,
+    problem: ApiError,
+) -> ApiError {
     if problem.code != Code::Usage.number() || !problem.paths.is_empty() {
         return problem;
     }

@@ -139,8 +139,8 @@ fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> 
         return None;
     }
 
-    let sheet = client.call(endpoint, routes::cluster_sheet()).ok()?;
-    let group = sheet.groups.iter().find(|part| is_within(path, &part.group))?;
+    let status = client.call(endpoint, routes::cluster_sheet()).ok()?;
+    let group = status.groups.iter().find(|part| is_within(path, &part.group))?;
     let nodes: Vec<&str> =
         group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();
 

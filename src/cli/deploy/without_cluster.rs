@@ -2,7 +2,7 @@
 //! this host.
 
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::util::report::Failure;
 
 pub fn remote_group_lines(_: &Client, _: &Endpoint) -> Vec<String> {
@@ -29,6 +29,6 @@ pub fn locate_remote_in_any(_: &Client, _: &str) -> Option<(String, String)> {
     None
 }
 
-pub fn explain_not_found(_: &Client, _: &str, problem: Problem) -> Failure {
+pub fn explain_not_found(_: &Client, _: &str, problem: ApiError) -> Failure {
     problem.into()
 }

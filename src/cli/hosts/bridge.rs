@@ -33,7 +33,7 @@ use crate::control::hosts::protocol::{
     self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert,
 };
 use crate::control::hosts::revert::{Retiring, describe_named_files};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::places::check_listener;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
@@ -162,9 +162,9 @@ async fn answer(
 }
 
 /// Runs a woodward command and returns its exit code.
-async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
+async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, ApiError> {
     let cannot = |error: io::Error| {
-        Problem::with_code(Code::Failed, format!("cannot run woodward: {error}"))
+        ApiError::with_code(Code::Failed, format!("cannot run woodward: {error}"))
     };
     let spawn = || {
         let (stdout, stdout_writer) = io::pipe()?;
@@ -191,7 +191,7 @@ async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8,
         .await
         .and_then(|status| u8::try_from(status.code()?).ok());
     code.ok_or_else(|| {
-        Problem::with_code(Code::TryAgain, "cannot get the result: the command was killed")
+        ApiError::with_code(Code::TryAgain, "cannot get the result: the command was killed")
     })
 }
 
@@ -219,7 +219,7 @@ fn parse_stderr(line: String) -> Output {
     }
     match serde_json::from_str(&line) {
         Ok(Error { error, hint, code }) => {
-            Output::Error(Problem { hint, ..Problem::new(code, error) })
+            Output::Error(ApiError { hint, ..ApiError::new(code, error) })
         }
         Err(_) => Output::Stderr(line),
     }
@@ -231,15 +231,15 @@ fn is_files_read(output: &Output) -> bool {
 
 /// Runs work that waits for the disk or a daemon on another thread, so that the heartbeats go on.
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
-) -> Result<T, Problem> {
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
     let result = spawn_blocking(work).await;
     result.unwrap_or_else(|error| {
-        Err(Problem::with_code(Code::Failed, format!("cannot apply: {error}")))
+        Err(ApiError::with_code(Code::Failed, format!("cannot apply: {error}")))
     })
 }
 
-async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
+async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, ApiError> {
     let prepare = move || match EmptyHost::find(bundle.socket.as_ref()) {
         Some(host) => host.prepare(&bundle),
         None => Installation::prepare(&bundle),
@@ -248,9 +248,9 @@ async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Pro
 }
 
 async fn print_lines(
-    lines: Result<Vec<String>, Problem>,
+    lines: Result<Vec<String>, ApiError>,
     outputs: &mpsc::Sender<Output>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     for line in lines? {
         let _ = outputs.send(Output::Stdout(line)).await;
     }
@@ -263,7 +263,7 @@ async fn apply(
     mut command: Command,
     outputs: &mpsc::Sender<Output>,
     deploying: Arc<RwLock<()>>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     let rolls_back = command.args.iter().any(|arg| arg == "--rollback");
     let socket = bundle.socket.clone();
     if let Some(host) = blocking(move || Ok(EmptyHost::find(socket.as_ref()))).await? {
@@ -295,7 +295,7 @@ async fn deploy_first(
     command: Command,
     limit: Option<Duration>,
     outputs: mpsc::Sender<Output>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     let waits = !command.args.iter().any(|arg| arg == "--no-wait");
     let (preparing, starting) = (host.clone(), host.clone());
     let stored =
@@ -316,7 +316,7 @@ async fn deploy_first(
     };
     let code =
         tokio::time::timeout(limit.unwrap_or(Duration::MAX), watched).await.unwrap_or_else(|_| {
-            Err(Problem::with_code(
+            Err(ApiError::with_code(
                 Code::TryAgain,
                 "cannot apply: the tree was not up before the timeout",
             ))
@@ -331,7 +331,7 @@ async fn deploy_first(
     code
 }
 
-async fn wait_for_restart(host: &EmptyHost) -> Problem {
+async fn wait_for_restart(host: &EmptyHost) -> ApiError {
     loop {
         tokio::time::sleep(UNIT_POLL_INTERVAL).await;
         let host = host.clone();
@@ -347,7 +347,7 @@ async fn revert(
     mut command: Command,
     outputs: &mpsc::Sender<Output>,
     deploying: Arc<RwLock<()>>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     let timeout = take_timeout(&mut command);
     let outputs = outputs.clone();
     let work = async move {
@@ -390,10 +390,10 @@ fn take_timeout(command: &mut Command) -> Option<Duration> {
 /// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the
 /// timeout expires.
 async fn detached(
-    work: impl Future<Output = Result<u8, Problem>> + Send + 'static,
+    work: impl Future<Output = Result<u8, ApiError>> + Send + 'static,
     timeout: Option<Duration>,
     deploying: Arc<RwLock<()>>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     let guard = deploying.read_owned().await;
     let task = spawn(async move {
         let _guard = guard;
@@ -402,7 +402,7 @@ async fn detached(
     let timeout = timeout.unwrap_or(Duration::MAX);
     let Ok(result) = tokio::time::timeout(timeout, task).await else {
         let error = format!("cannot apply: timed out after {}; the apply continues", span(timeout));
-        return Err(Problem::with_code(Code::TryAgain, error).hint("woodward revisions"));
+        return Err(ApiError::with_code(Code::TryAgain, error).hint("woodward revisions"));
     };
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
@@ -415,7 +415,7 @@ async fn deploy(
     command: Command,
     rolls_back: bool,
     outputs: &mpsc::Sender<Output>,
-) -> Result<u8, Problem> {
+) -> Result<u8, ApiError> {
     let rollback = rollback_of(&command, &deploy.installation.tree);
     let (sender, mut receiver) = mpsc::channel(1);
     let relay = async move {

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
 use crate::control::hosts::link::Link;
 use crate::control::hosts::protocol::Request;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::ui::style::{Colour, Style};
@@ -40,7 +40,7 @@ struct Progress {
     planned: usize,
     done: usize,
     is_running: bool,
-    problem: Option<Problem>,
+    problem: Option<ApiError>,
     /// Why the host has nothing to do.
     note: Option<String>,
     /// Whether its change was rolled back after a failure on another host.
@@ -81,7 +81,7 @@ impl<'a> Change<'a> {
         self.progress[host].note = Some(why.into());
     }
 
-    pub(super) fn fail(&mut self, host: usize, problem: Problem) {
+    pub(super) fn fail(&mut self, host: usize, problem: ApiError) {
         self.progress[host].problem.get_or_insert(problem);
     }
 
@@ -89,7 +89,7 @@ impl<'a> Change<'a> {
         self.progress.iter().any(|progress| progress.problem.is_some())
     }
 
-    pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
+    pub(super) fn problems(&self) -> impl Iterator<Item = &ApiError> {
         self.progress.iter().filter_map(|progress| progress.problem.as_ref())
     }
 
@@ -142,7 +142,7 @@ impl<'a> Change<'a> {
                     problem.error += &format!("\nnot rolled back: {}", also.error)
                 }
                 (Some(problem), None) => {
-                    own.problem = Some(Problem {
+                    own.problem = Some(ApiError {
                         error: format!("not rolled back: {}", problem.error),
                         ..problem
                     });
@@ -161,7 +161,7 @@ impl<'a> Change<'a> {
             let hint = format!("woodward {command} -H {}", host.name);
             let error = "the command was interrupted, and the operation may continue on the host, \
                          unless it was still waiting for a busy service";
-            progress.problem = Some(Problem::with_code(Code::TryAgain, error).hint(hint));
+            progress.problem = Some(ApiError::with_code(Code::TryAgain, error).hint(hint));
         }
     }
 
@@ -351,7 +351,7 @@ async fn perform(
     steps: Vec<Step>,
     json: bool,
     selection: String,
-) -> (usize, Option<Problem>) {
+) -> (usize, Option<ApiError>) {
     for (done, step) in steps.iter().enumerate() {
         let mut running = Running::start(&host, &link, &step.request).await;
         while let Some(line) = running.line().await {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::control::client::Client;
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::install::Installation;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::target::{self, Target};
 use crate::runtime::recovery::boot::tree_files_in;
 use crate::settings;
@@ -51,12 +51,12 @@ impl EmptyHost {
     }
 
     /// Checks a bundle, and describes what its deployment does.
-    pub(super) fn prepare(&self, bundle: &Bundle) -> Result<Installation, Problem> {
+    pub(super) fn prepare(&self, bundle: &Bundle) -> Result<Installation, ApiError> {
         if !bundle.vars.is_empty() {
             let error = format!(
                 "cannot use --var in the first deployment: {UNIT} starts without variables"
             );
-            return Err(Problem::with_code(Code::Usage, error)
+            return Err(ApiError::with_code(Code::Usage, error)
                 .hint("put the values into [vars] of the tree file or of a layer"));
         }
 
@@ -67,7 +67,7 @@ impl EmptyHost {
 
     /// Starts the unit. With `waits`, it returns when the daemon has reported the start of its
     /// trees.
-    pub(super) fn start(&self, waits: bool) -> Result<(), Problem> {
+    pub(super) fn start(&self, waits: bool) -> Result<(), ApiError> {
         let words: &[&str] = if waits { &["start"] } else { &["start", "--no-block"] };
         Manager::new(self.scope, None)
             .systemctl(words, [UNIT])
@@ -83,7 +83,7 @@ impl EmptyHost {
 
     /// Fails if systemd has restarted the unit since [`EmptyHost::reset`], as it does when a tree
     /// gives up.
-    pub(super) fn check_not_restarted(&self) -> Result<(), Problem> {
+    pub(super) fn check_not_restarted(&self) -> Result<(), ApiError> {
         let units =
             Manager::new(self.scope, None).properties("NRestarts", [UNIT]).unwrap_or_default();
         if units.iter().any(|unit| unit.number("NRestarts") > 0) {
@@ -93,17 +93,17 @@ impl EmptyHost {
         }
     }
 
-    fn failure(&self) -> Problem {
+    fn failure(&self) -> ApiError {
         let flag = Manager::new(self.scope, None).scope_flag();
-        Problem::with_code(
+        ApiError::with_code(
             Code::Failed,
             format!("cannot apply: {UNIT} has failed to start the tree"),
         )
         .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
     }
 
-    pub(super) fn stop(&self) -> Result<(), Problem> {
+    pub(super) fn stop(&self) -> Result<(), ApiError> {
         let stopped = Manager::new(self.scope, None).systemctl(&["stop"], [UNIT]);
-        stopped.map(drop).map_err(|failure| Problem::with_code(failure.code, failure.message))
+        stopped.map(drop).map_err(|failure| ApiError::with_code(failure.code, failure.message))
     }
 }

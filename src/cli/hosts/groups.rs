@@ -10,9 +10,9 @@ use super::site::{Running, Site, Surveyed, surveys};
 use crate::cli::deploy::cluster::{judge_start, survival};
 use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::sheet::Part;
+use crate::control::cluster::status::Part;
 use crate::control::hosts::protocol::{Group, Request, Survey};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::analysis::condition::{Condition, RowCondition};
 use crate::record::format::printable;
 use crate::ui::page::clause;
@@ -148,7 +148,7 @@ async fn judge(
     earlier: &Group,
     up_since: &mut Option<Instant>,
     end: Instant,
-) -> Result<(), Problem> {
+) -> Result<(), ApiError> {
     let name = &earlier.name;
     let is_same = |group: &&Group| group.name == *name && group.cluster == earlier.cluster;
     let reported = match surveyed_group(now[host].survey(), surveys(now), earlier) {
@@ -158,7 +158,7 @@ async fn judge(
     let Some(group) = &reported else { return Ok(()) };
 
     let unmet = |code, why: &str| {
-        Err(Problem::with_code(code, format!("the apply is done, but {why}"))
+        Err(ApiError::with_code(code, format!("the apply is done, but {why}"))
             .hint(format!("woodward cluster why {name}")))
     };
     if let Some(outage) = &group.outage {
@@ -234,10 +234,10 @@ async fn departed_group(
     let request = request_for(site, &["cluster", "status", "--json"]);
     let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
     let report = serde_json::from_str::<ClusterReport>(&text).ok();
-    let Some(report) = report.filter(|report| !report.sheet.is_unread()) else { return unknown() };
-    let part = report.sheet.group(&earlier.name)?;
+    let Some(report) = report.filter(|report| !report.status.is_unread()) else { return unknown() };
+    let part = report.status.group(&earlier.name)?;
 
-    let is_up = report.sheet.is_up(part) && part.node.as_ref() != Some(&report.sheet.node);
+    let is_up = report.status.is_up(part) && part.node.as_ref() != Some(&report.status.node);
     *up_since = is_up.then(|| up_since.unwrap_or_else(Instant::now));
     let is_overdue = up_since.is_none_or(|since| since.elapsed() >= VERDICT_DELAY);
     Some(Group {
@@ -251,10 +251,10 @@ async fn departed_group(
 fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> RowCondition {
     // Until etcd has the handover, the status still describes the services that the apply has
     // stopped.
-    if part.node.as_ref() == Some(&report.sheet.node) {
+    if part.node.as_ref() == Some(&report.status.node) {
         return RowCondition::new(
             Condition::Starting,
-            format!("It is leaving {}.", report.sheet.node),
+            format!("It is leaving {}.", report.status.node),
         );
     }
 
@@ -291,7 +291,7 @@ mod tests {
         });
         let report: ClusterReport = serde_json::from_value(status).unwrap();
 
-        departed_verdict(&report, &report.sheet.groups[0], is_overdue).condition
+        departed_verdict(&report, &report.status.groups[0], is_overdue).condition
     }
 
     fn finished(failure: Option<&str>) -> Option<Start> {

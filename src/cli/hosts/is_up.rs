@@ -10,7 +10,7 @@ use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
 use crate::control::hosts::link::Link;
 use crate::control::hosts::protocol::{Command, Query, Request, Survey, tree_of};
-use crate::control::message::{Problem, Up};
+use crate::control::message::{ApiError, Up};
 use crate::record::analysis::condition::Condition;
 use crate::ui::page::clause;
 use crate::util::report::{self, Code, Failure};
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 struct Checked {
     host: String,
     missing: Vec<String>,
-    problem: Option<Problem>,
+    problem: Option<ApiError>,
     /// Whether the command on the host could not do the waiting.
     is_worth_retrying: bool,
 }
@@ -187,7 +187,7 @@ impl Remote {
     }
 
     /// Returns the problem of the `missing` paths, with the host's reasons if it has any.
-    async fn explain(&self, missing: &[String], own: &[String]) -> Option<Problem> {
+    async fn explain(&self, missing: &[String], own: &[String]) -> Option<ApiError> {
         let last = missing.last()?;
         let listed = not_up(missing);
         if self.invocation.has("json") {
@@ -222,8 +222,8 @@ impl Remote {
     }
 }
 
-fn not_up(missing: &[String]) -> Problem {
-    Problem::with_code(Code::Failed, format!("not everything is up: {}", missing.join(", ")))
+fn not_up(missing: &[String]) -> ApiError {
+    ApiError::with_code(Code::Failed, format!("not everything is up: {}", missing.join(", ")))
 }
 
 /// Returns the trees that a host should run, and the failover groups for which it stands by.
@@ -256,7 +256,7 @@ fn is_only_standby(survey: &Survey) -> bool {
 
 /// Returns a selected failover group that this node does not run and that is not up on another node
 /// either.
-fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Problem)> {
+fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, ApiError)> {
     let group = survey.groups.iter().find(|group| {
         let is_asked = survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
         // The owner of a group answers for the paths in it.
@@ -272,7 +272,7 @@ fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Prob
     let error = format!("not everything is up: {}: {}", group.name, clause(&group.verdict.reason));
     Some((
         group.name.clone(),
-        Problem::with_code(Code::Failed, error)
+        ApiError::with_code(Code::Failed, error)
             .hint(format!("woodward cluster why {}", group.name)),
     ))
 }

@@ -11,7 +11,7 @@ use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
 use crate::cli::inspect::{events, logs};
 use crate::control::hosts::protocol::Request;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::Line;
 use crate::record::analysis::incidents::{DEFAULT_COUNT, Incidents};
 use crate::record::events::fact::FactLine;
@@ -27,7 +27,7 @@ const BATCH_TIME: Duration = Duration::from_millis(100);
 const MAX_BATCH: usize = 10_000;
 
 /// The output of a command on a host, and why the command failed.
-pub(super) type Response = (String, Option<Problem>);
+pub(super) type Response = (String, Option<ApiError>);
 
 /// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a
 /// problem instead.
@@ -35,7 +35,7 @@ async fn start(
     site: &Site,
     hosts: &[Surveyed],
     invocation: &Invocation,
-) -> Vec<(String, Result<Running, Problem>)> {
+) -> Vec<(String, Result<Running, ApiError>)> {
     let mut all = Vec::new();
     for host in hosts {
         let running = match host.for_query(&invocation.arguments, site.reads_history()) {
@@ -59,7 +59,7 @@ async fn collect(
     hosts: &[Surveyed],
     invocation: &Invocation,
 ) -> Vec<(String, Response)> {
-    let finish = |(host, running): (String, Result<Running, Problem>)| async move {
+    let finish = |(host, running): (String, Result<Running, ApiError>)| async move {
         match running {
             Ok(running) => (host, running.finish().await),
             Err(problem) => (host, (String::new(), Some(problem))),
@@ -242,8 +242,8 @@ async fn follow(
     sources: Vec<(String, Running)>,
     ahead: &[i64],
     printer: &mut Printer,
-) -> Vec<Problem> {
-    let (sender, mut receiver) = mpsc::channel::<(usize, Result<String, Problem>)>(MAX_BATCH);
+) -> Vec<ApiError> {
+    let (sender, mut receiver) = mpsc::channel::<(usize, Result<String, ApiError>)>(MAX_BATCH);
     let mut names = Vec::new();
     for (number, (host, mut running)) in sources.into_iter().enumerate() {
         names.push(host);
@@ -269,7 +269,7 @@ async fn follow(
 
         // A host's own lines keep their order, even if its clock was set back.
         let mut latest = vec![0; names.len()];
-        let mut key = |(number, item): &(usize, Result<String, Problem>)| {
+        let mut key = |(number, item): &(usize, Result<String, ApiError>)| {
             latest[*number] = item
                 .as_deref()
                 .map_or(u64::MAX, |line| timestamp(line, ahead[*number]))

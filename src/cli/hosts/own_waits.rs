@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::control::client::routes;
 use crate::control::hosts::protocol::{Output, Request};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::tools::operations::own_wait::OwnWait;
 use crate::util::report::Code;
 
@@ -46,7 +46,7 @@ impl OwnWaits {
                     let error = "cannot apply: timed out waiting for a busy service; the apply was cancelled";
                     let hint = "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
                     return Some(Output::Error(
-                        Problem::with_code(Code::TryAgain, error).hint(hint),
+                        ApiError::with_code(Code::TryAgain, error).hint(hint),
                     ));
                 }
             }

@@ -11,7 +11,7 @@ use super::site::{Site, Surveyed, includes_node};
 use crate::cli::deploy::cluster::confirm_shutdown;
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::analysis::condition::Condition;
 use crate::record::format::{is_within, parent};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -122,7 +122,7 @@ fn fail_without_lease(
                 && !able.contains(&(group.cluster.clone(), group.name.clone()))
             {
                 let error = format!("cannot start {}: {}", group.name, outage.error);
-                change.fail(number, Problem { error, ..outage.clone() });
+                change.fail(number, ApiError { error, ..outage.clone() });
                 return false;
             }
         }
@@ -300,7 +300,7 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
                 "cannot restart {path}: it could not start again, because {external} is not ready"
             );
             let hint = "start the provider first, or add --no-wait to stop the service now and start it when that is back";
-            change.fail(number, Problem::with_code(Code::Failed, error).hint(hint));
+            change.fail(number, ApiError::with_code(Code::Failed, error).hint(hint));
         } else if let Some(level) =
             paths.iter().map(|path| levels.of(&Unit::of(number, survey, path))).max()
         {

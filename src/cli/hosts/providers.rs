@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::change::Change;
 use super::site::Surveyed;
 use crate::control::hosts::protocol::{Survey, tree_of};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::format::parent;
 use crate::util::report::{Code, print_stderr};
 use crate::util::values::list_first;
@@ -45,7 +45,7 @@ pub(super) fn refuse_removals(hosts: &[Surveyed], change: &mut Change<'_>) -> BT
         let error = format!(
             "cannot apply: the new files remove {provider}, which is the provider of {dependents}"
         );
-        let problem = Problem::with_code(Code::Config, error).hint(
+        let problem = ApiError::with_code(Code::Config, error).hint(
             "change `ready.service` in the same rollout, or also select a host that still has the provider",
         );
         for (number, host) in hosts.iter().enumerate() {

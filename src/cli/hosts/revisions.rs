@@ -8,7 +8,7 @@ use super::drift;
 use super::output::{self, Response};
 use super::site::{Running, Site, Surveyed, concurrently, exit_code};
 use crate::control::hosts::protocol::{Query, Request};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::format::printable;
 use crate::util::report::{self, Code, Failure};
 
@@ -83,7 +83,7 @@ async fn ask(site: &Site, hosts: &[Surveyed]) -> Vec<(String, Response)> {
     let invocation = &site.invocation;
     let run = |host: &Surveyed| {
         let request = Request::Run(site.command(invocation.words(&invocation.arguments)));
-        let link = host.answer.as_ref().map(|(link, _)| link.clone()).map_err(Problem::clone);
+        let link = host.answer.as_ref().map(|(link, _)| link.clone()).map_err(ApiError::clone);
         let name = host.name.clone();
         async move {
             let response = match link {

@@ -5,17 +5,17 @@ use nix::sys::signal::Signal;
 
 use super::change::{Change, Step, print};
 use super::invocation::Invocation;
-use super::release::{Release, Way, current, way_back};
+use super::release::{Release, RollbackAction, current, way_back};
 use super::rollout::{self, Planned};
 use super::site::{Site, Surveyed, surveys};
 use super::{drift, revisions};
 use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::record::format::printable;
 use crate::util::report::{Code, Failure};
 
 /// A way for each tree, with the index of its host.
-type Ways = Vec<(usize, String, Way)>;
+type Ways = Vec<(usize, String, RollbackAction)>;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     of_surveyed(site, &revisions::survey(site).await?).await
@@ -67,7 +67,11 @@ pub(super) async fn after_failure(
     outcome
 }
 
-fn each_tree(site: &Site, hosts: &[Surveyed], way: impl Fn(&[Revision]) -> Option<Way>) -> Ways {
+fn each_tree(
+    site: &Site,
+    hosts: &[Surveyed],
+    way: impl Fn(&[Revision]) -> Option<RollbackAction>,
+) -> Ways {
     let mut ways = Vec::new();
     for (number, host) in hosts.iter().enumerate() {
         for ledger in host.survey().into_iter().flat_map(|survey| rollout::ledgers(site, survey)) {
@@ -88,7 +92,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         // A refused revision has not had its migration, which a rollback does not run.
         let find = |ledger: &[Revision]| {
             let found = ledger.iter().find(|one| one.digest == *digest && one.took_effect());
-            current(ledger).and(found).map(|found| Way::Back(Some(found.number)))
+            current(ledger).and(found).map(|found| RollbackAction::Back(Some(found.number)))
         };
         let mut ways = each_tree(site, hosts, find);
         for (number, host) in hosts.iter().enumerate() {
@@ -100,7 +104,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
                 ways.push((
                     number,
                     String::new(),
-                    Way::Refused(Problem::with_code(Code::Usage, error)),
+                    RollbackAction::Refused(ApiError::with_code(Code::Usage, error)),
                 ));
             }
         }
@@ -136,7 +140,9 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
             |_| Failure::usage("cannot read the command line: --to needs the number of a revision");
         let number: u64 = to.parse().map_err(error)?;
         return Ok((
-            each_tree(site, hosts, |ledger| current(ledger).map(|_| Way::Back(Some(number)))),
+            each_tree(site, hosts, |ledger| {
+                current(ledger).map(|_| RollbackAction::Back(Some(number)))
+            }),
             None,
         ));
     }
@@ -161,8 +167,8 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
     let way = |ledger: &[Revision]| {
         let error =
             format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
-        let refused = Way::Refused(Problem::with_code(Code::Usage, error));
-        Some(way_back(ledger).map_or(refused, |target| Way::Back(Some(target.number))))
+        let refused = RollbackAction::Refused(ApiError::with_code(Code::Usage, error));
+        Some(way_back(ledger).map_or(refused, |target| RollbackAction::Back(Some(target.number))))
     };
     Ok((each_tree(site, hosts, way), None))
 }
@@ -177,7 +183,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
 
     let mut planned = Vec::new();
     for (host, tree, way) in ways {
-        let Way::Back(to) = *way else { continue };
+        let RollbackAction::Back(to) = *way else { continue };
         let mut invocation = shared.clone();
         let mut arguments = Vec::new();
         let description = match to {
@@ -239,7 +245,7 @@ async fn prepare<'a>(
                     "apply the previous files, or install this release and run woodward upgrade -H {}",
                     host.name
                 );
-                change.fail(number, Problem::with_code(Code::Failed, error).hint(hint));
+                change.fail(number, ApiError::with_code(Code::Failed, error).hint(hint));
             }
             None => change.skip(number, "the last rollout did not change this host"),
         }
@@ -247,9 +253,9 @@ async fn prepare<'a>(
 
     for (number, _, way) in ways {
         match way {
-            Way::Back(_) => {}
-            Way::Stay(why) => change.skip(number, why),
-            Way::Refused(problem) => change.fail(number, problem),
+            RollbackAction::Back(_) => {}
+            RollbackAction::Stay(why) => change.skip(number, why),
+            RollbackAction::Refused(problem) => change.fail(number, problem),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::control::hosts::names::{self, is_node};
 use crate::control::hosts::protocol::{
     self, Command, Group, Match, Output, Query, Request, Survey,
 };
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
 use crate::settings::hosts::{Groups, check_host_name};
@@ -53,7 +53,7 @@ pub(super) struct Site {
 /// A host and its answer to the survey.
 pub(super) struct Surveyed {
     pub name: String,
-    pub answer: Result<(Link, Survey), Problem>,
+    pub answer: Result<(Link, Survey), ApiError>,
 }
 
 impl Site {
@@ -340,7 +340,7 @@ impl Surveyed {
     }
 
     /// Returns why the host's state is not completely known.
-    pub(super) fn problem(&self) -> Option<&Problem> {
+    pub(super) fn problem(&self) -> Option<&ApiError> {
         self.answer.as_ref().map_or_else(Some, |(_, survey)| survey.problem.as_ref())
     }
 
@@ -355,7 +355,7 @@ impl Surveyed {
         &self,
         asked: &[String],
         with_earlier: bool,
-    ) -> Option<Result<(Link, Vec<String>), Problem>> {
+    ) -> Option<Result<(Link, Vec<String>), ApiError>> {
         match &self.answer {
             Err(problem) => Some(Err(problem.clone())),
             // Without a daemon, the command on the host still finds the paths in the history.
@@ -388,7 +388,7 @@ pub(super) struct Running {
     host: String,
     link: Link,
     channel: BufReader<DuplexStream>,
-    problem: Option<Problem>,
+    problem: Option<ApiError>,
     has_ended: bool,
 }
 
@@ -418,10 +418,10 @@ impl Running {
                 }
                 Ok(Output::Exit(code)) => {
                     let unexplained =
-                        || Problem::new(code, format!("the command exited with {code}"));
+                        || ApiError::new(code, format!("the command exited with {code}"));
                     let problem = self.problem.take();
                     self.problem = (code != 0)
-                        .then(|| Problem { code, ..problem.unwrap_or_else(unexplained) });
+                        .then(|| ApiError { code, ..problem.unwrap_or_else(unexplained) });
                     self.has_ended = true;
                 }
                 Err(error) => {
@@ -433,7 +433,7 @@ impl Running {
     }
 
     /// Waits for the end, and returns the rest of the output and why the command failed.
-    pub(super) async fn finish(mut self) -> (String, Option<Problem>) {
+    pub(super) async fn finish(mut self) -> (String, Option<ApiError>) {
         let mut text = String::new();
         while let Some(line) = self.line().await {
             text.extend([&line, "\n"]);
@@ -448,7 +448,7 @@ pub(super) fn prefixed(host: &str, text: &str) -> String {
 }
 
 /// Returns the hint of a host's problem in a form that works here.
-pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
+pub(super) fn hint_for(host: &str, problem: &ApiError) -> Option<String> {
     let hint = printable(problem.hint.as_ref()?).into_owned();
     Some(match Hint::read(&hint) {
         _ if problem.connection.is_some() => hint,
@@ -463,7 +463,7 @@ pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
 }
 
 /// Returns a host's problem as a failure that names the host.
-pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
+pub(super) fn failure_of(host: &str, problem: &ApiError) -> Failure {
     let message = if problem.connection.is_some() {
         problem.error.clone()
     } else {
@@ -473,7 +473,7 @@ pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
 }
 
 /// Prints a host's problem on standard error, and returns its exit code.
-pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
+pub(super) fn report(site: &Site, host: &str, problem: &ApiError) -> Code {
     let failure = failure_of(host, problem);
     if site.json {
         print_stderr(
@@ -487,7 +487,7 @@ pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
 
 /// Returns the exit code for several hosts. A definite failure is preferred to a host whose state
 /// is unknown.
-pub(super) fn exit_code<'a>(problems: impl Iterator<Item = &'a Problem>) -> Code {
+pub(super) fn exit_code<'a>(problems: impl Iterator<Item = &'a ApiError>) -> Code {
     let codes = problems.map(|problem| Failure::from(problem.clone()).code);
     codes.min_by_key(|code| matches!(code, Code::NoDaemon | Code::TryAgain)).unwrap_or(Code::Done)
 }

@@ -14,7 +14,7 @@ use crate::control::client::{Client, routes};
 use crate::control::cluster::condition::Failsafe;
 use crate::control::hosts::preview;
 use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::target::{self, Target, invalid_response};
@@ -33,12 +33,12 @@ use crate::util::sync::Locked;
 static UNITS: Mutex<Option<UnitServer>> = Mutex::new(None);
 
 /// Returns `places` with the server for native units, if the host has any.
-fn with_units(places: &Host) -> Result<Host, Problem> {
+fn with_units(places: &Host) -> Result<Host, ApiError> {
     let mut units = UNITS.locked();
     if units.is_none() {
-        *units = UnitServer::start(places, false).map_err(|failure| Problem {
+        *units = UnitServer::start(places, false).map_err(|failure| ApiError {
             hint: failure.hint,
-            ..Problem::with_code(failure.code, failure.message)
+            ..ApiError::with_code(failure.code, failure.message)
         })?;
     }
     Ok(units.as_ref().map_or_else(|| places.clone(), |units| units.add_to(places)))
@@ -121,7 +121,7 @@ pub(super) fn survey(query: &Query) -> Survey {
 }
 
 /// Returns an error if a daemon may be running that this user has no access to.
-fn denied_access(places: &Host) -> Option<Problem> {
+fn denied_access(places: &Host) -> Option<ApiError> {
     let is_denied = |error: std::io::Error| error.kind() == ErrorKind::PermissionDenied;
     let socket = places
         .sockets()
@@ -131,7 +131,7 @@ fn denied_access(places: &Host) -> Option<Problem> {
         places.searched().into_iter().find(|dir| dir.read_dir().is_err_and(is_denied))
     })?;
     let error = format!("cannot access {}: it belongs to another user", path.display());
-    Some(Problem::with_code(Code::NotPermitted, error).hint(
+    Some(ApiError::with_code(Code::NotPermitted, error).hint(
         "log in as root or as a member of socket_group, or set remote_program = \"sudo -n woodward\" on your machine",
     ))
 }
@@ -151,37 +151,40 @@ fn read_daemons(
     survey: &mut Survey,
     report: &mut Report,
     rows: &mut Vec<Value>,
-) -> Result<(), Problem> {
+) -> Result<(), ApiError> {
     for endpoint in client.endpoints() {
         survey.sockets.push(endpoint.socket.clone());
         let mut elsewhere = Vec::new();
         // The request fails if the daemon is not in a cluster.
         if let Ok(cluster) = client.call(endpoint, routes::cluster()) {
-            let sheet = &cluster.sheet;
-            survey.node = Some(sheet.node.clone());
-            survey.members = sheet.nodes.iter().map(|node| node.name.clone()).collect();
+            let cluster_status = &cluster.status;
+            survey.node = Some(cluster_status.node.clone());
+            survey.members = cluster_status.nodes.iter().map(|node| node.name.clone()).collect();
 
-            let knows_a_group = sheet.groups.iter().any(|part| part.epoch > 0);
-            if sheet.is_unread() && !knows_a_group && crate::ui::cluster::outage(sheet).is_none() {
+            let knows_a_group = cluster_status.groups.iter().any(|part| part.epoch > 0);
+            if cluster_status.is_unread()
+                && !knows_a_group
+                && crate::ui::cluster::outage(cluster_status).is_none()
+            {
                 let error =
                     "cannot tell where the failover groups run: this node has not read etcd yet";
                 survey.problem =
-                    Some(Problem::with_code(Code::TryAgain, error).hint("try again in a moment"));
+                    Some(ApiError::with_code(Code::TryAgain, error).hint("try again in a moment"));
             }
 
-            let outage = crate::ui::cluster::outage(sheet)
-                .map(|(why, remedy)| Problem::with_code(Code::Failed, why).hint(remedy));
-            for part in sheet
+            let outage = crate::ui::cluster::outage(cluster_status)
+                .map(|(why, remedy)| ApiError::with_code(Code::Failed, why).hint(remedy));
+            for part in cluster_status
                 .groups
                 .iter()
-                .filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
+                .filter(|part| part.candidates.iter().any(|one| one.node == cluster_status.node))
             {
                 let name = part.group.clone();
                 let owner = part.node.clone();
                 elsewhere.extend((owner != survey.node).then(|| name.clone()));
                 survey.groups.push(Group {
                     name,
-                    cluster: sheet.cluster.clone(),
+                    cluster: cluster_status.cluster.clone(),
                     owner,
                     verdict: cluster.verdict(part),
                     outage: outage.clone(),
@@ -250,7 +253,7 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
         let is_missing = matches!(error, LocateError::Missing(_));
         let failure = crate::util::report::Failure::from(error);
         let problem =
-            Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
+            ApiError { hint: failure.hint, ..ApiError::with_code(failure.code, failure.message) };
         if is_missing || !found.elsewhere.is_empty() {
             found.missing = Some(problem);
         } else {

@@ -10,7 +10,7 @@ use crate::os::clock;
 use crate::record::format::{self, printable};
 use crate::runtime::changes::changed_code::ChangedCode;
 use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::{Listed, stored_revisions};
+use crate::runtime::changes::{RevisionEntry, stored_revisions};
 use crate::ui::page::columns;
 use crate::ui::style::{Style, blanks, width, wrap};
 use crate::util::report::{self, Code, Failure};
@@ -42,9 +42,9 @@ pub fn run(args: Args) -> ExitCode {
     report::end(show(&args))
 }
 
-fn ask_daemons(args: &Args) -> Result<Vec<Listed>, Failure> {
+fn ask_daemons(args: &Args) -> Result<Vec<RevisionEntry>, Failure> {
     let client = args.target.client()?;
-    let mut all: Vec<Listed> = Vec::new();
+    let mut all: Vec<RevisionEntry> = Vec::new();
     if args.tree.is_some() {
         let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
         all = client.call(endpoint, routes::revisions(&tree).optional("number", args.number))?;
@@ -59,7 +59,7 @@ fn ask_daemons(args: &Args) -> Result<Vec<Listed>, Failure> {
 
 /// Reads the revisions of trees that no daemon runs. Fails with the daemons' `failure` if there are
 /// none.
-fn read_stored(args: &Args, failure: Failure) -> Result<Vec<Listed>, Failure> {
+fn read_stored(args: &Args, failure: Failure) -> Result<Vec<RevisionEntry>, Failure> {
     // The default directory may belong to another daemon than that of an explicit socket.
     let has_default =
         !args.target.has_explicit_socket() || args.tree.is_some() && failure.code == Code::NoDaemon;
@@ -81,7 +81,7 @@ fn read_stored(args: &Args, failure: Failure) -> Result<Vec<Listed>, Failure> {
 
 fn show(args: &Args) -> Result<Code, Failure> {
     let all = ask_daemons(args).or_else(|failure| read_stored(args, failure))?;
-    let trees: Vec<&[Listed]> = all.chunk_by(|one, next| one.tree == next.tree).collect();
+    let trees: Vec<&[RevisionEntry]> = all.chunk_by(|one, next| one.tree == next.tree).collect();
     let text = match (all.first(), args.number) {
         _ if args.json => format!("{:#}\n", serde_json::json!(all)),
         (None, _) => "no revisions: the program that embeds woodward defines the tree\n".to_owned(),
@@ -127,7 +127,7 @@ pub(in crate::cli) fn daemon_of<'c>(
 }
 
 /// Returns the time of day, with the date unless it is today's.
-fn when(revision: &Listed) -> String {
+fn when(revision: &RevisionEntry) -> String {
     let at = format::from_rfc3339(&revision.at).unwrap_or_default();
     let now = clock::wall();
     let zone = clock::zone(at);
@@ -138,7 +138,7 @@ fn when(revision: &Listed) -> String {
     }
 }
 
-fn state(revision: &Listed) -> &'static str {
+fn state(revision: &RevisionEntry) -> &'static str {
     match revision.state {
         Stage::Live if revision.crash_loop.is_some() => "live, in a crash loop",
         Stage::Replaced if revision.crash_loop.is_some() => "replaced after a crash loop",
@@ -147,7 +147,7 @@ fn state(revision: &Listed) -> &'static str {
     }
 }
 
-fn result(revision: &Listed) -> String {
+fn result(revision: &RevisionEntry) -> String {
     let state = state(revision);
     match &revision.error {
         Some(error) if revision.state != Stage::Superseded => {
@@ -157,13 +157,13 @@ fn result(revision: &Listed) -> String {
     }
 }
 
-fn change(revision: &Listed) -> String {
+fn change(revision: &RevisionEntry) -> String {
     let message =
         revision.message.as_ref().map(|message| format!("  \"{message}\"")).unwrap_or_default();
     printable(format!("{}{message}", revision.change).trim_start()).into_owned()
 }
 
-fn table(revisions: &[Listed]) -> String {
+fn table(revisions: &[RevisionEntry]) -> String {
     let shortened = |text: String| match text.char_indices().nth(RESULT_WIDTH) {
         Some((at, _)) => format!("{}{}", &text[..at], Style::for_stdout().ellipsis()),
         None => text,
@@ -192,8 +192,8 @@ fn table(revisions: &[Listed]) -> String {
     text + &notices(revisions.iter())
 }
 
-fn details(revision: &Listed) -> String {
-    let Listed { tree, number, digest, by, .. } = revision;
+fn details(revision: &RevisionEntry) -> String {
+    let RevisionEntry { tree, number, digest, by, .. } = revision;
     let mut text = format!("revision {number} of {tree}\n");
     let rollback =
         revision.rolled_back_by.map(|number| format!("revision {number}")).unwrap_or_default();
@@ -230,7 +230,7 @@ fn paragraph(text: &str) -> String {
     wrap(&printable(text), columns() - 2).join("\n  ") + "\n"
 }
 
-fn notices<'r>(revisions: impl Iterator<Item = &'r Listed>) -> String {
+fn notices<'r>(revisions: impl Iterator<Item = &'r RevisionEntry>) -> String {
     revisions
         .flat_map(|revision| &revision.notices)
         .map(|notice| paragraph(&format!("note: {notice}")))
@@ -248,7 +248,7 @@ pub(in crate::cli) fn in_effect(
     let mut all = client.call(endpoint, routes::revisions("")).unwrap_or_default();
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
-        let Listed { tree, number, by, .. } = it;
+        let RevisionEntry { tree, number, by, .. } = it;
         // The rows above this line show whether the service is still crashing.
         let has_looped = it.state == Stage::Live && it.crash_loop.is_some();
         let state =

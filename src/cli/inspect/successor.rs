@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::daemon::existing::keeper_of;
 use crate::os::{self, clock};
 use crate::util::report::{Code, Failure};
@@ -50,7 +50,7 @@ impl<'c> Followed<'c> {
 
 /// Returns the failure of a command that followed `subject` until no daemon was left. The exit code
 /// does not depend on whether woodward exited during a request or between two requests.
-pub(super) fn connection_closed(subject: &str, last_error: Option<Problem>) -> Failure {
+pub(super) fn connection_closed(subject: &str, last_error: Option<ApiError>) -> Failure {
     last_error.map(Failure::from).filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(
         || {
             let message =

@@ -9,7 +9,7 @@ use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
-use crate::control::message::{Problem, Step, WithWaits};
+use crate::control::message::{ApiError, Step, WithWaits};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
@@ -383,7 +383,7 @@ fn stored_outcome(
                         Some(Some(also)) => format!("\nthe rollback failed too: {also}"),
                         None => String::new(),
                     };
-                    let problem = Problem::new(
+                    let problem = ApiError::new(
                         code,
                         format!("cannot apply revision {number} of {tree}: {error}{rollback}"),
                     );
@@ -420,7 +420,7 @@ fn follow_again(
             let problem = outcome
                 .clone()
                 .err()
-                .map(|it| Problem { hint: it.hint, ..Problem::with_code(it.code, it.message) });
+                .map(|it| ApiError { hint: it.hint, ..ApiError::with_code(it.code, it.message) });
             let mut line = serde_json::json!(Step::Outcome {
                 path: tree.clone(),
                 row: None,

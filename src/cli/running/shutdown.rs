@@ -2,7 +2,7 @@
 
 use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::{Problem, Step, WithCutWork};
+use crate::control::message::{ApiError, Step, WithCutWork};
 use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
@@ -87,9 +87,9 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         // A failure in one daemon must not keep the others from shutting down.
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
         for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
-            let problem = ended.as_ref().err().map(|failure| Problem {
+            let problem = ended.as_ref().err().map(|failure| ApiError {
                 hint: failure.hint.clone(),
-                ..Problem::with_code(failure.code, failure.message.clone())
+                ..ApiError::with_code(failure.code, failure.message.clone())
             });
             let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
             let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));

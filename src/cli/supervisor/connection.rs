@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::local::Local;
 use super::remote::Remote;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
 use crate::daemon::existing::keeper_of;
@@ -97,7 +97,7 @@ impl Server {
         matches!(self.address, Some(Address::Port(..)))
     }
 
-    pub fn connect(&self) -> Result<Connection, Problem> {
+    pub fn connect(&self) -> Result<Connection, ApiError> {
         let local = |socket, takes_any| {
             Local::open(socket, self.file.as_deref(), takes_any)
                 .map(Box::new)
@@ -145,7 +145,7 @@ pub(super) enum Connection {
 
 impl Connection {
     /// Returns all processes, sorted by group and name.
-    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
         match self {
             Connection::Local(local) => local.processes(),
             Connection::Remote(remote) => remote.processes(),
@@ -153,7 +153,7 @@ impl Connection {
     }
 
     /// Returns the processes of the file.
-    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
         match self {
             Connection::Local(local) => local.configured(),
             Connection::Remote(remote) => remote.configured(),
@@ -162,7 +162,7 @@ impl Connection {
 
     /// Returns the groups that the file has removed, changed and added, in this order, each with
     /// the word that `reread` prints.
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
         match self {
             Connection::Local(local) => local.differences(),
             Connection::Remote(remote) => remote.differences(),
@@ -175,7 +175,7 @@ impl Connection {
         verb: SupervisorctlCommand,
         name: &str,
         processes: &[&Process],
-    ) -> Result<Errors, Problem> {
+    ) -> Result<Errors, ApiError> {
         match self {
             _ if processes.is_empty() => Ok(Errors::new()),
             Connection::Local(local) => local.command(verb, processes),
@@ -184,7 +184,7 @@ impl Connection {
     }
 
     /// Requests `add` or `remove` for a group, or `reload` or `shutdown`.
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
         match self {
             Connection::Local(local) => local.change(action, group),
             Connection::Remote(remote) => remote.change(action, group),
@@ -192,7 +192,7 @@ impl Connection {
     }
 
     /// Returns the PID of supervisord.
-    pub fn pid(&self) -> Result<Value, Problem> {
+    pub fn pid(&self) -> Result<Value, ApiError> {
         match self {
             Connection::Local(local) => {
                 Ok(keeper_of(local.endpoint.daemon.pid.cast_signed()).into())
@@ -206,7 +206,7 @@ impl Connection {
         &self,
         method: &str,
         arguments: &[Value],
-    ) -> Result<Result<Value, RpcFault>, Problem> {
+    ) -> Result<Result<Value, RpcFault>, ApiError> {
         match self {
             Connection::Local(local) => {
                 rpc::call(&Address::Socket(local.endpoint.socket.clone()), method, arguments)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::connection::{Connection, Server};
 use super::{Known, VERSION, find_file, groups, logs, parse_options, print_line, processes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::rpc;
 use crate::import::direct::asked_here;
 use crate::import::supervisord::own::OwnSettings;
@@ -44,7 +44,7 @@ const OPTIONS: [Known; 7] = [
 ];
 
 /// An action, which prints its results and returns the exit code.
-type Action = fn(&Connection, &[&str]) -> Result<u8, Problem>;
+type Action = fn(&Connection, &[&str]) -> Result<u8, ApiError>;
 
 pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     woodward_keeper::first::unblock();
@@ -160,7 +160,7 @@ fn act(server: &Server, line: &str) -> u8 {
     code
 }
 
-fn version(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+fn version(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
     match connection {
         Connection::Local(_) => print_line(VERSION),
         Connection::Remote(remote) => {

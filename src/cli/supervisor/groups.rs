@@ -2,7 +2,7 @@
 
 use super::connection::{Configured, Connection, Process, SupervisorctlCommand};
 use super::print_line;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::processes::{full_name, is_running};
 use crate::util::report::Code;
 use crate::util::sort::StableSort;
@@ -15,7 +15,7 @@ fn is_active(process: &Process, group: &str) -> bool {
     process.group == group && (is_running(&process.state) || process.state == "STOPPING")
 }
 
-pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
     let mut differences = connection.differences()?;
     if differences.is_empty() {
         print_line("No config updates to processes");
@@ -25,7 +25,7 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem>
     Ok(0)
 }
 
-pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     let differences = connection.differences()?;
     let all = connection.processes()?;
     let mut code = 0;
@@ -63,7 +63,7 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 
 /// Stops a group before it is removed, so that other clients can see and signal its processes until
 /// they exit.
-fn stop_group(connection: &Connection, name: &str) -> Result<(), Problem> {
+fn stop_group(connection: &Connection, name: &str) -> Result<(), ApiError> {
     let all = connection.processes()?;
     let active: Vec<&Process> = all.iter().filter(|process| is_active(process, name)).collect();
 
@@ -71,7 +71,7 @@ fn stop_group(connection: &Connection, name: &str) -> Result<(), Problem> {
     connection.command(SupervisorctlCommand::Stop, &format!("{name}:*"), &active).map(drop)
 }
 
-pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     let in_file = connection.configured()?;
     let all = connection.processes()?;
     let mut code = 0;
@@ -89,7 +89,7 @@ pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem
     Ok(code)
 }
 
-pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
@@ -107,7 +107,7 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     Ok(code)
 }
 
-pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
     let mut in_file = connection.configured()?;
     let all = connection.processes()?;
     in_file.stable_sort_by(|a, b| a.name.cmp(&b.name));
@@ -121,13 +121,13 @@ pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, Problem> 
     Ok(0)
 }
 
-pub(super) fn reload(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+pub(super) fn reload(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
     connection.change("reload", None)?;
     print_line("Restarted supervisord");
     Ok(0)
 }
 
-pub(super) fn shutdown(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+pub(super) fn shutdown(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
     match connection.change("shutdown", None) {
         // A daemon without running programs may exit before it has answered.
         Err(problem) if problem.code != Code::TryAgain.number() => return Err(problem),

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::control::processes::{self, CommandError, Info, description};
 use crate::control::target::{self, Target};
 use crate::import::supervisord::direct::Group;
@@ -32,7 +32,7 @@ impl Local {
         socket: Option<&Path>,
         file: Option<&Path>,
         takes_any: bool,
-    ) -> Result<Local, Problem> {
+    ) -> Result<Local, ApiError> {
         let socket = socket.map(Path::to_owned).or_else(|| Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
 
@@ -48,7 +48,7 @@ impl Local {
             wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted
         });
         let at = same.or((takes_any && found.len() == 1).then_some(0)).ok_or_else(|| {
-            Problem::with_code(
+            ApiError::with_code(
                 Code::NoDaemon,
                 "cannot reach supervisord: no woodward runs this configuration file",
             )
@@ -59,14 +59,14 @@ impl Local {
     }
 
     /// Returns the groups that the file has now.
-    fn groups_in_file(&self) -> Result<Vec<Group>, Problem> {
+    fn groups_in_file(&self) -> Result<Vec<Group>, ApiError> {
         let listings = self
             .client
             .call(&self.endpoint, routes::programs(&self.tree).flag("from_file", true))?;
         Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
     }
 
-    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
         let mut all = Vec::new();
         for group in self.groups_in_file()? {
             all.extend(group.processes.into_iter().map(|process| Configured {
@@ -79,13 +79,13 @@ impl Local {
         Ok(all)
     }
 
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
         let in_file = self.groups_in_file()?;
         let differences = processes::differences(&self.groups, &in_file);
         Ok(differences.into_iter().map(|(name, word)| (name.to_owned(), word)).collect())
     }
 
-    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
         let process = |info: Info<'_>| Process {
             group: info.group.to_owned(),
             name: info.process.name.clone(),
@@ -111,7 +111,7 @@ impl Local {
         &self,
         verb: SupervisorctlCommand,
         processes: &[&Process],
-    ) -> Result<Errors, Problem> {
+    ) -> Result<Errors, ApiError> {
         let (command, signal) = match verb {
             SupervisorctlCommand::Start => ("start", None),
             SupervisorctlCommand::Stop => ("stop", None),
@@ -140,7 +140,7 @@ impl Local {
         &self,
         route: impl Fn(&str) -> Route<Lines>,
         paths: &[&str],
-    ) -> Result<HashMap<String, CommandError>, Problem> {
+    ) -> Result<HashMap<String, CommandError>, ApiError> {
         let request = |path: &&str| (&self.endpoint, route(path));
         let unanswered = |path: &&str| {
             ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()))
@@ -163,7 +163,7 @@ impl Local {
                         errors.remove(&path);
                         let program =
                             program_errors.remove(&path).flatten().map(CommandError::Program);
-                        let other = |it: Problem| {
+                        let other = |it: ApiError| {
                             CommandError::Other(with_program_names(&it.error).into_owned())
                         };
                         errors
@@ -179,7 +179,7 @@ impl Local {
 
     /// Requests a change of the groups or of the daemon. It has no timeout, because programs may
     /// take long to stop.
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
         let route = routes::change_programs(&self.tree, action).optional("group", group);
         self.client.follow(&self.endpoint, route, |_| Ok(()))
     }

@@ -9,7 +9,7 @@ use super::connection::Connection;
 use super::print_line;
 use super::processes::{or_all, select, usage_error};
 use crate::control::client::{Client, MISSING, routes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::rpc::RpcFault;
 use crate::record::Line;
 use crate::util::report::{self, Code};
@@ -24,7 +24,7 @@ fn from_end(bytes: usize) -> Value {
     (-i64::try_from(bytes).unwrap_or(i64::MAX)).into()
 }
 
-pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     if names.is_empty() {
         return usage_error("clear requires a process name", 1);
     }
@@ -53,7 +53,7 @@ pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Probl
     Ok(code)
 }
 
-pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
+pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
     let bytes = match arguments {
         [] | ["-f"] => Some(TAIL_BYTES),
         [option] => option.strip_prefix('-').and_then(|bytes| bytes.parse().ok()),
@@ -68,10 +68,10 @@ pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8
 }
 
 /// Returns the text of a log file from an offset on.
-type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, RpcFault>, Problem>;
+type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, RpcFault>, ApiError>;
 
 /// Prints the last `bytes` of a log file and, if it `follows`, everything that is added.
-fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, Problem> {
+fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, ApiError> {
     let Ok(Value::String(text)) = read(if follows { 0.into() } else { from_end(bytes) })? else {
         print_line(format_args!("{name}: ERROR (no log file)"));
         return Ok(1);
@@ -100,7 +100,7 @@ fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result
     }
 }
 
-pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
+pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
     let (option, rest) = match arguments {
         [option, rest @ ..] if option.starts_with('-') => (Some(&option[1..]), rest),
         rest => (None, rest),

@@ -3,7 +3,7 @@
 
 use super::connection::{Connection, Process, SupervisorctlCommand};
 use super::print_line;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::processes::{
     CommandError, can_be_signalled, full_name, is_running, signal_number,
 };
@@ -47,12 +47,12 @@ pub(super) fn or_all<'n>(names: &'n [&'n str]) -> &'n [&'n str] {
     if names.contains(&"all") { &["all"] } else { names }
 }
 
-pub(super) fn usage_error(text: &str, code: u8) -> Result<u8, Problem> {
+pub(super) fn usage_error(text: &str, code: u8) -> Result<u8, ApiError> {
     print_line(format_args!("Error: {text}"));
     Ok(code)
 }
 
-pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     let all = connection.processes()?;
     let mut shown = Vec::new();
     let mut code = 0;
@@ -103,7 +103,7 @@ impl Command<'_> {
         }
     }
 
-    fn run(&self, connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+    fn run(&self, connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
         let mut code = 0;
         for name in or_all(names) {
             let all = connection.processes()?;
@@ -151,7 +151,7 @@ impl Command<'_> {
     }
 }
 
-pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     if names.is_empty() {
         return usage_error("start requires a process name", 2);
     }
@@ -166,7 +166,7 @@ pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Probl
     command.run(connection, names)
 }
 
-pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     if names.is_empty() {
         return usage_error("stop requires a process name", 1);
     }
@@ -181,7 +181,7 @@ pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, Proble
     command.run(connection, names)
 }
 
-pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     if names.is_empty() {
         return usage_error("restart requires a process name", 1);
     }
@@ -190,7 +190,7 @@ pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Pro
     Ok(if started == 0 { stopped } else { started })
 }
 
-pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
+pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
     let Some((signal, names)) = arguments.split_first().filter(|(_, names)| !names.is_empty())
     else {
         return usage_error("signal requires a signal name and a process name", 1);
@@ -210,7 +210,7 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
     command.run(connection, names)
 }
 
-pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
     if names.is_empty() {
         print_line(connection.pid()?);
         return Ok(0);

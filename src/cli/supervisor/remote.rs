@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
 use crate::record::events::typed::ProgramError;
@@ -40,19 +40,19 @@ fn command_error(fault: RpcFault) -> Option<CommandError> {
 
 impl Remote {
     /// Fails unless a supervisord answers at this address.
-    pub fn open(address: &Address) -> Result<Remote, Problem> {
+    pub fn open(address: &Address) -> Result<Remote, ApiError> {
         let remote = Remote(address.clone());
         remote.ask("getVersion", &[])?;
         Ok(remote)
     }
 
     /// Calls a method of the namespace `supervisor`, and turns a fault into an error.
-    pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, Problem> {
+    pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, ApiError> {
         rpc::call(&self.0, &format!("supervisor.{method}"), arguments)?
-            .map_err(|fault| Problem::with_code(Code::Failed, fault.text))
+            .map_err(|fault| ApiError::with_code(Code::Failed, fault.text))
     }
 
-    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
         let process = |info: &Value| Process {
             group: text(&info["group"]),
             name: text(&info["name"]),
@@ -64,7 +64,7 @@ impl Remote {
         Ok(items(&self.ask("getAllProcessInfo", &[])?).map(process).collect())
     }
 
-    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
         let configured = |info: &Value| Configured {
             group: text(&info["group"]),
             name: text(&info["name"]),
@@ -74,7 +74,7 @@ impl Remote {
         Ok(items(&self.ask("getAllConfigInfo", &[])?).map(configured).collect())
     }
 
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
         let lists = self.ask("reloadConfig", &[])?;
         let names = |(at, word): (usize, &'static str)| {
             items(&lists[0][at]).map(move |name| (text(name), word))
@@ -92,7 +92,7 @@ impl Remote {
         verb: SupervisorctlCommand,
         name: &str,
         processes: &[&Process],
-    ) -> Result<Errors, Problem> {
+    ) -> Result<Errors, ApiError> {
         let (method, signal) = match verb {
             SupervisorctlCommand::Start => ("start", None),
             SupervisorctlCommand::Stop => ("stop", None),
@@ -132,7 +132,7 @@ impl Remote {
         Ok(errors)
     }
 
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
         let methods: &[&str] = match action {
             "add" => &["addProcessGroup"],
             "remove" => &["stopProcessGroup", "removeProcessGroup"],

@@ -95,7 +95,7 @@ impl Port {
                         self.address
                     );
                     record.note("", 0, "failsafe_unavailable", text);
-                    record.keep();
+                    record.flush_events();
                 }
                 Err(_) => {}
             }
@@ -145,7 +145,7 @@ impl Failsafe {
         if let Some(port) = port.clone() {
             jobs.spawn(boxed(port.listen(sender, record.clone())));
         }
-        Failsafe { port, started: clock::lasting(), messages, statuses: Arc::default() }
+        Failsafe { port, started: clock::boottime(), messages, statuses: Arc::default() }
     }
 
     /// Tells the engine this node's address, and which of the trees have `failsafe`.
@@ -183,7 +183,7 @@ impl Failsafe {
                 with.iter().filter(|one| one.1 == Status::Active && !without.contains(one))
             {
                 record.note(group, 0, kind, text.to_owned());
-                record.keep();
+                record.flush_events();
             }
         }
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::register::{Owner, Phase, Why};
-use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight, View};
+use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, HeartbeatStatus, Name, View};
 
 use super::messages;
 use super::survival::{EtcdState, Evidence};
@@ -112,7 +112,7 @@ fn is_alive(view: &View, node: &Name) -> bool {
     if *node == view.me {
         view.term.is_some()
     } else {
-        matches!(sight(view, node), Sight::Fresh { .. })
+        matches!(sight(view, node), HeartbeatStatus::Fresh { .. })
     }
 }
 
@@ -126,7 +126,8 @@ fn is_elsewhere(view: &View, group: &Name) -> bool {
 
 /// Returns whether an operator has drained a node or shut it down, or has never started it.
 fn is_out_of_service(view: &View, node: &Name) -> bool {
-    view.register.drained(node).is_some() || *node != view.me && sight(view, node) == Sight::Absent
+    view.register.drained(node).is_some()
+        || *node != view.me && sight(view, node) == HeartbeatStatus::Absent
 }
 
 impl ClusterProblems {
@@ -430,8 +431,8 @@ impl ClusterProblems {
             }
 
             // The view gives an owner whose failsafe messages arrive the time of the view itself.
-            let is_in_contact =
-                node.is_some_and(|node| sight(view, node) == Sight::Fresh { at: view.now });
+            let is_in_contact = node
+                .is_some_and(|node| sight(view, node) == HeartbeatStatus::Fresh { at: view.now });
             let hears_owner =
                 !is_here && (is_in_contact || self.failsafe_status(name) == Some(&Status::Ready));
             if hears_owner || self.barred.is_some() {
@@ -493,8 +494,11 @@ impl ClusterProblems {
 fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> GroupHealth {
     let name = &group.name;
     let has_failed = |node: &Name| {
-        let is_dead =
-            *node != view.me && matches!(sight(view, node), Sight::Silent { .. } | Sight::Fenced);
+        let is_dead = *node != view.me
+            && matches!(
+                sight(view, node),
+                HeartbeatStatus::Silent { .. } | HeartbeatStatus::Fenced
+            );
         view.register.avoid(name, node).is_some()
             || is_dead && view.register.drained(node).is_none()
     };

@@ -10,7 +10,7 @@ use woodward_engine::cluster::{Fencing, Key, Register, Term, Timing, Value};
 use super::*;
 
 /// Returns the view of node `a` in a pair with `b`, in which the group `g` has this owner.
-fn view(owner: Option<&str>, why: Why, other: Sight) -> View {
+fn view(owner: Option<&str>, why: Why, other: HeartbeatStatus) -> View {
     let group = Group {
         name: "g".into(),
         nodes: vec!["a".into(), "b".into()],
@@ -55,7 +55,7 @@ fn view(owner: Option<&str>, why: Why, other: Sight) -> View {
     )
 }
 
-const ALIVE: Sight = Sight::Fresh { at: Time(0) };
+const ALIVE: HeartbeatStatus = HeartbeatStatus::Fresh { at: Time(0) };
 
 fn with(mut view: View, key: Key, value: Value) -> View {
     view.register.entries.insert(key, (1, value));
@@ -90,16 +90,16 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
     let avoid = Value::Avoid(Avoid { why: String::new(), since: 0 });
 
     for (situation, view, expected) in [
-        ("stopped", view(None, Why::Stopped(String::new()), Sight::Fenced), ""),
-        ("drained and shut down", drained(broken(Sight::Absent)), ""),
-        ("drained and dead", drained(broken(Sight::Fenced)), "group_broken 3"),
+        ("stopped", view(None, Why::Stopped(String::new()), HeartbeatStatus::Fenced), ""),
+        ("drained and shut down", drained(broken(HeartbeatStatus::Absent)), ""),
+        ("drained and dead", drained(broken(HeartbeatStatus::Fenced)), "group_broken 3"),
         (
             "gave up",
-            with(broken(Sight::Absent), Key::Avoid("g".into(), "a".into()), avoid),
+            with(broken(HeartbeatStatus::Absent), Key::Avoid("g".into(), "a".into()), avoid),
             "group_broken 3",
         ),
-        ("booting", broken(Sight::Fenced), "group_broken 60"),
-        ("not taken over", view(Some("b"), Why::First, Sight::Fenced), "group_broken 60"),
+        ("booting", broken(HeartbeatStatus::Fenced), "group_broken 60"),
+        ("not taken over", view(Some("b"), Why::First, HeartbeatStatus::Fenced), "group_broken 60"),
         (
             "owner without etcd",
             without_etcd(view(Some("a"), Why::First, ALIVE)),
@@ -107,12 +107,12 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
         ),
         (
             "drained, and then without etcd",
-            without_etcd(drained(broken(Sight::Absent))),
+            without_etcd(drained(broken(HeartbeatStatus::Absent))),
             "store_away 5",
         ),
         (
             "hears the owner",
-            without_etcd(view(Some("b"), Why::First, Sight::Fresh { at: Time(1) })),
+            without_etcd(view(Some("b"), Why::First, HeartbeatStatus::Fresh { at: Time(1) })),
             "store_away 5",
         ),
         (
@@ -152,7 +152,7 @@ fn failsafe_mode_is_a_fault_only_if_it_should_work_and_does_not() {
     let blocked = || Some(Status::Unavailable(String::new()));
 
     assert_eq!(faults(view(Some("a"), Why::First, ALIVE), blocked()), "failsafe_unavailable 30");
-    assert_eq!(faults(view(Some("a"), Why::First, Sight::Absent), blocked()), "");
+    assert_eq!(faults(view(Some("a"), Why::First, HeartbeatStatus::Absent), blocked()), "");
     assert_eq!(
         faults(without_etcd(view(Some("b"), Why::First, ALIVE)), Some(Status::Active)),
         "store_away 5"

@@ -12,7 +12,7 @@ pub use super::compat::Nonsense;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::register::{
-    Avoid, Member, Off, Order, Owner, Pause, Phase, Probe, State, Why, Wish,
+    Avoid, Member, MoveRequest, Off, Order, Owner, Pause, Phase, Probe, State, Why,
 };
 use woodward_engine::cluster::{Epoch, Key, Name, Term, Timing, Value};
 
@@ -496,15 +496,15 @@ impl From<ProbeJson> for Probe {
     }
 }
 
-impl From<&Wish> for MoveRequestJson {
-    fn from(request: &Wish) -> Self {
+impl From<&MoveRequest> for MoveRequestJson {
+    fn from(request: &MoveRequest) -> Self {
         MoveRequestJson { to: text(&request.to), order: (&request.order).into() }
     }
 }
 
-impl From<MoveRequestJson> for Wish {
+impl From<MoveRequestJson> for MoveRequest {
     fn from(words: MoveRequestJson) -> Self {
-        Wish { to: name(words.to), order: words.order.into() }
+        MoveRequest { to: name(words.to), order: words.order.into() }
     }
 }
 
@@ -576,10 +576,10 @@ mod tests {
                     result: Some(Err("no disk".to_owned())),
                 }),
             ),
-            (Key::Move(db.clone()), Value::Move(Wish { to: None, order: order() })),
+            (Key::Move(db.clone()), Value::Move(MoveRequest { to: None, order: order() })),
             (
                 Key::Move(db.clone()),
-                Value::Move(Wish { to: Some(h1.clone()), order: Order::default() }),
+                Value::Move(MoveRequest { to: Some(h1.clone()), order: Order::default() }),
             ),
         ];
 

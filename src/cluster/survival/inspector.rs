@@ -13,7 +13,7 @@ use woodward_engine::cluster::{Name, Published, View};
 use super::self_check::{GroupCheck, SelfCheck, digest};
 use super::usage::{Host, OwnSockets, Usage};
 use super::{EtcdState, host, is_active_here, last_owner};
-use crate::cluster::looks::{Look, can_fence};
+use crate::cluster::fence_checks::{FenceCheck, can_fence};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::inventory::Inventory;
 use crate::os::failover::net::{NetError, address};
@@ -158,8 +158,8 @@ impl Inspector {
         EtcdState { inventory: self.0.results.locked().inventory.clone(), contact, is_cut_off }
     }
 
-    /// Returns what this node publishes. `looks` are the results of its fence agents.
-    pub(in crate::cluster) fn self_check(&self, looks: &[Look]) -> SelfCheck {
+    /// Returns what this node publishes. `checks` are the results of its fence agents.
+    pub(in crate::cluster) fn self_check(&self, checks: &[FenceCheck]) -> SelfCheck {
         let EtcdState { inventory, contact, .. } = self.etcd_state(false);
         let mut results = self.0.results.locked();
         results.last_reached.extend(contact.working.iter().map(|id| (*id, Instant::now())));
@@ -171,16 +171,16 @@ impl Inspector {
             [hosted, results.last_reached.keys().copied().collect()]
         });
 
-        let fence_fault = |look: &Look| {
-            let of_node: Vec<Look> =
-                looks.iter().filter(|other| other.node == look.node).cloned().collect();
-            let fault = look.fault.as_ref().filter(|_| !can_fence(&of_node))?;
-            Some((Name::from(look.node.as_str()), format!("{}: {fault}", look.agent)))
+        let fence_fault = |check: &FenceCheck| {
+            let of_node: Vec<FenceCheck> =
+                checks.iter().filter(|other| other.node == check.node).cloned().collect();
+            let fault = check.fault.as_ref().filter(|_| !can_fence(&of_node))?;
+            Some((Name::from(check.node.as_str()), format!("{}: {fault}", check.agent)))
         };
 
         SelfCheck {
             groups: results.groups.clone(),
-            fence_faults: looks.iter().filter_map(fence_fault).collect_map(),
+            fence_faults: checks.iter().filter_map(fence_fault).collect_map(),
             members,
             certificate: inventory
                 .and_then(|it| expiry_warning(it.certificate.as_ref()?, clock::wall())),

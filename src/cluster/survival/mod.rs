@@ -26,7 +26,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::release::Comparison;
-use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Published, Register, Sight, View};
+use woodward_engine::cluster::{
+    Fencing, Foreseen, Group, HeartbeatStatus, Name, Published, Register, View,
+};
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
 use crate::cluster::lookup::{is_in_phase, node_of, sight};
@@ -373,7 +375,8 @@ impl Evidence<'_> {
         let mut found = Vec::from_iter(release_obstacle(register, &group.name, standby, host));
 
         let patience = register.member(standby).map(|member| member.timing.beat * 4);
-        if let (Sight::Fresh { at }, Some(patience)) = (sight(self.view, standby), patience)
+        if let (HeartbeatStatus::Fresh { at }, Some(patience)) =
+            (sight(self.view, standby), patience)
             && *standby != self.view.me
             && self.view.now.since(at) > patience
         {
@@ -402,8 +405,12 @@ impl Evidence<'_> {
             _ if register.drained(node).is_some() => Some(Obstacle::Drained(node.clone())),
             _ if is_leaving => Some(Obstacle::Left(node.clone())),
             _ if self.is_alive(node) => None,
-            Sight::Silent { .. } | Sight::Fenced => Some(Obstacle::Dead(node.clone())),
-            Sight::Absent | Sight::Fresh { .. } => Some(Obstacle::Left(node.clone())),
+            HeartbeatStatus::Silent { .. } | HeartbeatStatus::Fenced => {
+                Some(Obstacle::Dead(node.clone()))
+            }
+            HeartbeatStatus::Absent | HeartbeatStatus::Fresh { .. } => {
+                Some(Obstacle::Left(node.clone()))
+            }
         }
     }
 
@@ -411,7 +418,7 @@ impl Evidence<'_> {
         if *node == self.view.me {
             self.view.term.is_some()
         } else {
-            matches!(sight(self.view, node), Sight::Fresh { .. })
+            matches!(sight(self.view, node), HeartbeatStatus::Fresh { .. })
         }
     }
 
@@ -437,7 +444,7 @@ impl Evidence<'_> {
     /// settings.
     fn is_up(&self, voter: &Voter) -> bool {
         let Contact { working, failing, .. } = &self.etcd.contact;
-        let vouches = |(node, _): &(Name, Sight)| {
+        let vouches = |(node, _): &(Name, HeartbeatStatus)| {
             let reached = || Published::of(&self.view.register, node).reached().unwrap_or_default();
             *node != self.view.me && self.is_alive(node) && reached().contains(&voter.id)
         };

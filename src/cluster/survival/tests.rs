@@ -16,7 +16,7 @@ use crate::alert::monitor::finding::Finding;
 use crate::cluster::problems::ClusterProblems;
 use crate::cluster::store::etcd::inventory::Usage;
 
-const ALIVE: Sight = Sight::Fresh { at: Time(0) };
+const ALIVE: HeartbeatStatus = HeartbeatStatus::Fresh { at: Time(0) };
 
 struct Site {
     view: View,
@@ -112,7 +112,7 @@ impl Site {
         self.publishing("b", check.entries())
     }
 
-    fn seeing(mut self, standby: Sight) -> Site {
+    fn seeing(mut self, standby: HeartbeatStatus) -> Site {
         self.view.seen[1].1 = standby;
         self
     }
@@ -166,7 +166,7 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
 
     for (site, verdict, alerts) in [
         (site(), "Yes: b would take over", ""),
-        (site().seeing(Sight::Fenced).without_member(2), "No: b is dead", "node_dead 15"),
+        (site().seeing(HeartbeatStatus::Fenced).without_member(2), "No: b is dead", "node_dead 15"),
         (site().without_member(1), "Yes: b would take over", "failover_unavailable 60"),
         (
             site().without_member(3),
@@ -234,12 +234,15 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
             "failover_unavailable 900",
         ),
         (
-            site().seeing(Sight::Absent).without_member(2),
+            site().seeing(HeartbeatStatus::Absent).without_member(2),
             "No: b is not in the cluster",
             "failover_unavailable 900",
         ),
         (
-            site().with(Key::Drained("b".into()), order()).seeing(Sight::Fenced).without_member(2),
+            site()
+                .with(Key::Drained("b".into()), order())
+                .seeing(HeartbeatStatus::Fenced)
+                .without_member(2),
             "No: b is drained",
             "failover_unavailable 86400",
         ),
@@ -299,7 +302,7 @@ fn a_fault_is_announced_by_one_node_and_a_death_once() {
     assert_eq!(on_standby.alerts(), "");
 
     let taken_over = Site::new().assigned(Some("b"), Why::Dead { silent: 3000, fenced: None });
-    let taken_over = taken_over.seeing(Sight::Fenced).without_member(2);
+    let taken_over = taken_over.seeing(HeartbeatStatus::Fenced).without_member(2);
     assert_eq!(
         (taken_over.verdict().as_str(), taken_over.alerts().as_str()),
         ("No: b is dead", "")

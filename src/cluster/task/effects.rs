@@ -84,7 +84,7 @@ impl Task {
 
                 self.follow_start(&fact);
                 let is_explained = |node: &Name| explains_silence(&self.cluster, node);
-                for fact in self.deaths.filter(fact, clock::lasting(), is_explained) {
+                for fact in self.deaths.filter(fact, clock::boottime(), is_explained) {
                     self.report(&fact);
                 }
             }
@@ -167,7 +167,7 @@ impl Task {
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
                 let text = format!("{node} was fenced but cannot be switched on again: {why}");
                 record.note("", 0, "node_stays_off", text);
-                record.keep();
+                record.flush_events();
             }
         }));
     }
@@ -211,7 +211,7 @@ impl Task {
                         let why = error.to_string();
                         if refused.as_ref() != Some(&why) {
                             record.note("", 0, "store_refused", why.clone());
-                            record.keep();
+                            record.flush_events();
                             refused = Some(why);
                         }
                     }

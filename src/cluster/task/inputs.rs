@@ -14,7 +14,7 @@ use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
 use crate::plan::ChildPath;
 use crate::plan::mounts::uses_undeclared_disk;
-use crate::runtime::hosts::groups::{Happening, News, failed_hooks};
+use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
@@ -169,18 +169,18 @@ impl Task {
         }
     }
 
-    pub(super) fn handle_tree_news(&mut self, news: News) {
+    pub(super) fn handle_tree_news(&mut self, news: GroupUpdate) {
         match news.what {
-            Happening::Wanted { by } => {
+            GroupEvent::Wanted { by } => {
                 tracing::info!(group = %news.group, by = %by.by, "wanted up");
                 self.submit_request(Request::Start { group: news.group }, Requester::Internal);
             }
-            Happening::Replanned => {
+            GroupEvent::Replanned => {
                 self.inspector.note_new_plans();
                 self.self_check.groups.values_mut().for_each(|group| group.lacks = None);
                 let config = self.current_config();
                 self.add_runners(&config);
-                self.cluster.configure(clock::lasting(), config);
+                self.cluster.configure(clock::boottime(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
                 self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
                 self.check_links();
@@ -191,8 +191,8 @@ impl Task {
             }
             _ => {
                 let group = news.group.clone();
-                if news.what == Happening::Stuck {
-                    self.cluster.note_unkillable_process(&group, clock::lasting());
+                if news.what == GroupEvent::Stuck {
+                    self.cluster.note_unkillable_process(&group, clock::boottime());
                 }
                 self.send_to_runner(&group, RunnerMessage::Tree(news));
             }
@@ -215,7 +215,7 @@ impl Task {
         panic_if_requested();
         let asked = match request {
             Request::Leave => {
-                self.mail.leave();
+                self.reporter.leave();
                 self.warn_of_stopped_groups();
                 Requester::Leave(answer)
             }

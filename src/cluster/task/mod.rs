@@ -34,19 +34,19 @@ use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
 use woodward_engine::cluster::{
-    Cluster, Config, DiskReport, Effect, Event, Fact, Name, Sight, Term, Timing, View,
+    Cluster, Config, DiskReport, Effect, Event, Fact, HeartbeatStatus, Name, Term, Timing, View,
 };
 
 use super::deaths::Deaths;
 use super::disk_uuids::Uuids;
 use super::failsafe::{Failsafe, Statuses};
+use super::fence_checks::AgentChecks;
 use super::handle::RequestMessage;
 use super::links::Links;
-use super::looks::AgentChecks;
-use super::mail::Mail;
 use super::memory::Memory;
 use super::network::Network;
 use super::problems::ReleaseChange;
+use super::reporter::ProblemReporter;
 use super::runner::{RunnerContext, RunnerMessage};
 use super::saved::SavedFile;
 use super::shutdown::{EndedTermFile, stop_times};
@@ -62,7 +62,7 @@ use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::hosts::directory;
-use crate::runtime::hosts::groups::{News, failed_hooks};
+use crate::runtime::hosts::groups::{GroupUpdate, failed_hooks};
 use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.
@@ -78,7 +78,7 @@ pub(super) struct Task {
     dispatcher: Handle,
     record: Record,
     store: Arc<dyn Store>,
-    mail: Mail,
+    reporter: ProblemReporter,
     os: Os,
     lease: Lease,
     network: Network,
@@ -120,7 +120,7 @@ pub(super) struct Task {
     links: Links,
     failsafe: Failsafe,
     lease_events: UnboundedReceiver<LeaseEvent>,
-    news: UnboundedReceiver<News>,
+    news: UnboundedReceiver<GroupUpdate>,
     requesters: HashMap<ReqId, Requester>,
     /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy
     /// services.
@@ -148,9 +148,9 @@ impl Task {
         mut self,
         mut asks: UnboundedReceiver<RequestMessage>,
         mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
-        looks: AgentChecks,
+        agent_checks: AgentChecks,
     ) {
-        self.jobs.spawn(boxed(looks.clone().run()));
+        self.jobs.spawn(boxed(agent_checks.clone().run()));
         let inspector = self.inspector.clone();
         self.jobs.spawn(boxed(inspector.clone().check_host(
             self.dispatcher.clone(),
@@ -165,7 +165,11 @@ impl Task {
         self.update_network();
         self.check_links();
         self.read_cleanups();
-        self.mail.review(self.view.load_full(), Arc::default(), self.inspector.etcd_state(true));
+        self.reporter.review(
+            self.view.load_full(),
+            Arc::default(),
+            self.inspector.etcd_state(true),
+        );
         self.handle_event(Event::Tick);
 
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
@@ -191,12 +195,12 @@ impl Task {
                 }
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
                 () = inspector.changed() => {
-                    self.self_check = self.inspector.self_check(&looks.latest_results());
+                    self.self_check = self.inspector.self_check(&agent_checks.latest_results());
                     self.publish_releases();
                 }
                 _ = address_check.tick() => {
                     self.record_network_events(self.network.restore());
-                    self.self_check = self.inspector.self_check(&looks.latest_results());
+                    self.self_check = self.inspector.self_check(&agent_checks.latest_results());
                     self.publish_releases();
                     self.report_lasting_silences();
                     self.read_cleanups();
@@ -204,7 +208,7 @@ impl Task {
                     self.watch.review(&self.cluster);
                     self.failsafe.publish(&self.cluster, &self.record);
                     let etcd = self.inspector.etcd_state(self.cluster.is_cut_off());
-                    self.mail.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
+                    self.reporter.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
                 }
             }
         }
@@ -254,7 +258,7 @@ impl Task {
         self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
         let is_memorable = self.is_memorable(&event);
         let stops = self.stops.get();
-        self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
+        self.cluster.handle(clock::boottime(), clock::wall(), event, &mut effects);
         for group in self.cluster.take_forgiven_cleanups() {
             failed_hooks::forget(&self.runner_context.run, &group);
         }
@@ -278,7 +282,7 @@ impl Task {
         self.failsafe.send(&mut self.cluster);
         self.handovers.retain(|group, _| self.cluster.preparing_for(group).is_some());
         if has_events {
-            self.record.keep();
+            self.record.flush_events();
         }
         self.is_cut_off.store(self.cluster.is_cut_off(), Ordering::Relaxed);
 
@@ -321,17 +325,17 @@ impl Task {
     fn publish_releases(&mut self) {
         let versions = self.current_config().versions;
         self.cluster.set_versions(versions);
-        self.mail.set_sources(self.dispatcher.sources_of(None));
+        self.reporter.set_sources(self.dispatcher.sources_of(None));
     }
 
     fn report_lasting_silences(&mut self) {
         let wait = self.cluster.timing().wait;
         for death in self
             .deaths
-            .take_due(clock::lasting(), wait, |node| explains_silence(&self.cluster, node))
+            .take_due(clock::boottime(), wait, |node| explains_silence(&self.cluster, node))
         {
             self.report(&death);
-            self.record.keep();
+            self.record.flush_events();
         }
     }
 
@@ -345,9 +349,9 @@ impl Task {
         match change {
             Some(change) => {
                 self.record.fact(change.event(clock::wall()));
-                self.mail.announce_release(fact, &change);
+                self.reporter.announce_release(fact, &change);
             }
-            None => self.mail.tell(fact),
+            None => self.reporter.tell(fact),
         }
     }
 
@@ -375,7 +379,7 @@ impl Task {
     fn record_network_events(&self, events: Vec<(Name, String)>) {
         for (group, text) in events {
             self.record.note(&group, 0, "network_mended", text);
-            self.record.keep();
+            self.record.flush_events();
         }
     }
 
@@ -394,21 +398,22 @@ impl Task {
 
     fn record_note(&self, kind: &str, text: String) {
         self.record.note("", 0, kind, text);
-        self.record.keep();
+        self.record.flush_events();
     }
 }
 
 /// Returns whether the heartbeats of `node` are missing because it or this node has lost etcd.
 fn explains_silence(cluster: &Cluster, node: &Name) -> bool {
-    let is_alive =
-        |(name, sight): &(Name, Sight)| name == node && matches!(sight, Sight::Fresh { .. });
+    let is_alive = |(name, sight): &(Name, HeartbeatStatus)| {
+        name == node && matches!(sight, HeartbeatStatus::Fresh { .. })
+    };
     cluster.is_cut_off() || cluster.informed_view().seen.iter().any(is_alive)
 }
 
 /// Sleeps until `deadline`, or forever if there is none.
 async fn sleep_until(deadline: Option<Time>) {
     match deadline {
-        Some(at) => tokio::time::sleep(at.since(clock::lasting())).await,
+        Some(at) => tokio::time::sleep(at.since(clock::boottime())).await,
         None => pending().await,
     }
 }

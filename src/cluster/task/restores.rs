@@ -34,7 +34,7 @@ impl Task {
         if !lost.is_empty() {
             let alert = texts::lost_orders(&self.node, &lost);
             self.record_note("order_lost", alert.cause.clone());
-            self.mail.announce(alert);
+            self.reporter.announce(alert);
         }
     }
 
@@ -54,8 +54,8 @@ impl Task {
             {
                 let alert = texts::overridden_stop(group, node);
                 self.record.note(group, 0, "order_lost", alert.cause.clone());
-                self.record.keep();
-                self.mail.announce(alert);
+                self.record.flush_events();
+                self.reporter.announce(alert);
             }
         }
     }

@@ -17,8 +17,8 @@ use crate::cluster::deaths::Deaths;
 use crate::cluster::disk_uuids::Uuids;
 use crate::cluster::failsafe::Failsafe;
 use crate::cluster::links::Links;
-use crate::cluster::mail::Mail;
 use crate::cluster::memory::Memory;
+use crate::cluster::reporter::ProblemReporter;
 use crate::cluster::runner::{GroupRunner, RunnerContext};
 use crate::cluster::saved::cautious_timing;
 use crate::cluster::shutdown::EndedTermFile;
@@ -59,9 +59,9 @@ impl Task {
         dispatcher: Handle,
         record: Record,
         store: Arc<dyn Store>,
-        mail: Mail,
+        reporter: ProblemReporter,
     ) -> (Task, Arc<ArcSwap<View>>) {
-        let now = clock::lasting();
+        let now = clock::boottime();
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
         let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } =
             prepared;
@@ -147,7 +147,7 @@ impl Task {
             dispatcher,
             record,
             store,
-            mail,
+            reporter,
             os,
             lease,
             network,

@@ -18,7 +18,7 @@ use woodward_engine::Verb;
 use woodward_engine::forecast::Change;
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::siblings;
 use crate::plan::Plan;
 use crate::record::Line;
@@ -62,10 +62,10 @@ impl<H: DaemonApi> Backend<H> {
     }
 
     /// Returns the runtime, for a feature that only woodward's own daemon has.
-    pub(super) fn handle(&self) -> Result<Handle, Problem> {
+    pub(super) fn handle(&self) -> Result<Handle, ApiError> {
         let error =
             "cannot handle the request: the program that serves this socket does not support it";
-        self.runtime.clone().ok_or_else(|| Problem::with_code(Code::Failed, error))
+        self.runtime.clone().ok_or_else(|| ApiError::with_code(Code::Failed, error))
     }
 
     /// Returns when the daemon started, as in [`View::started`].

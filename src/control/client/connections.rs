@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::request::{
     RequestError, TIMEOUT, check_length, connect, parse, read_body, send_on, within,
 };
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::transport::Connection;
 use crate::util::sync::Locked;
 
@@ -36,7 +36,7 @@ impl Connections {
         &self,
         socket: &Path,
         uri: &str,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ApiError> {
         let body = self.fetch(socket, uri).await;
         body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
     }

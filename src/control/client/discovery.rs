@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Connections;
 use super::request::{RequestError, get, parse, replaceable_daemon_pid};
-use crate::control::message::{Daemon, Problem};
+use crate::control::message::{ApiError, Daemon};
 use crate::control::places::Host;
 use crate::util::report::Code;
 use crate::util::task::boxed;
@@ -55,13 +55,16 @@ pub struct Answers {
     /// The daemons that responded, sorted by socket name.
     pub endpoints: Vec<Endpoint>,
     /// The error for the daemons that did not respond. Their trees may be running.
-    pub silent: Option<Problem>,
+    pub silent: Option<ApiError>,
 }
 
 impl Answers {
     /// Keeps the endpoints whose entry in `results` is a success, and adds the errors to `silent`.
     /// Fails if no endpoint is left.
-    pub fn without_silent<T>(&self, results: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
+    pub fn without_silent<T>(
+        &self,
+        results: Vec<Result<T, ApiError>>,
+    ) -> Result<Answers, ApiError> {
         let mut endpoints = Vec::new();
         let mut silent = Vec::from_iter(self.silent.clone());
         for (endpoint, answer) in self.endpoints.iter().zip(results) {
@@ -79,12 +82,12 @@ impl Answers {
 
 /// Returns the running daemons, or only the one at `socket` if that is given. This is the async
 /// form of [`Client::find`](super::Client::find).
-pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, Problem> {
+pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, ApiError> {
     look(socket, host).await.map(|answers| answers.endpoints)
 }
 
 /// Like [`find`], but also returns the error for daemons that did not respond.
-pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
+pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, ApiError> {
     let connections = Connections::default();
     let found = match socket {
         Some(socket) => discover_one(socket, &connections).await,
@@ -95,7 +98,7 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
 
 /// Queries these daemons again, because one may have hung since it was found. Returns those that
 /// respond, and the error for the others.
-pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
+pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<ApiError>) {
     let mut there = Vec::new();
     let mut away = Vec::new();
     let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
@@ -113,7 +116,7 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
 pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     endpoints: &[Endpoint],
     uri: &'static str,
-) -> Vec<Result<T, Problem>> {
+) -> Vec<Result<T, ApiError>> {
     let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
     let answers =
         query_concurrently(sockets, |socket| async move { get(Method::GET, &socket, uri).await })
@@ -128,7 +131,7 @@ pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
 pub(super) async fn discover_one(
     socket: &Path,
     connections: &Connections,
-) -> Result<(Answers, DetailsBySocket), Problem> {
+) -> Result<(Answers, DetailsBySocket), ApiError> {
     let (endpoint, details) =
         identify(socket, connections).await.map_err(|miss| miss.into_problem(socket))?;
     Ok((Answers { endpoints: vec![endpoint], silent: None }, [(socket.to_owned(), details)].into()))
@@ -138,7 +141,7 @@ pub(super) async fn discover_one(
 pub(super) async fn discover_all(
     host: &Host,
     connections: &Connections,
-) -> Result<(Answers, DetailsBySocket), Problem> {
+) -> Result<(Answers, DetailsBySocket), ApiError> {
     let mut all_details = DetailsBySocket::new();
     let mut endpoints: Vec<Endpoint> = Vec::new();
     let mut others = Vec::new();
@@ -163,7 +166,7 @@ pub(super) async fn discover_all(
                 let (one, other) = (one.socket.display(), other.socket.display());
                 let error =
                     format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
-                return Err(Problem::with_code(Code::Usage, error)
+                return Err(ApiError::with_code(Code::Usage, error)
                     .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
             }
         }
@@ -180,7 +183,7 @@ pub(super) async fn discover_all(
 
     if let Some(socket) = others.first() {
         let error = format!("cannot reach a daemon: {} belongs to another user", socket.display());
-        return Err(Problem::with_code(Code::NoDaemon, error).hint(super::request::ACCESS_HINT));
+        return Err(ApiError::with_code(Code::NoDaemon, error).hint(super::request::ACCESS_HINT));
     }
 
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
@@ -195,14 +198,14 @@ pub(super) async fn discover_all(
     {
         hint += &format!("; another user has the socket {}", socket.display());
     }
-    Err(Problem::with_code(Code::NoDaemon, error).hint(hint))
+    Err(ApiError::with_code(Code::NoDaemon, error).hint(hint))
 }
 
 /// Merges several problems into one, with the code and hint of the first.
-pub fn together(problems: Vec<Problem>) -> Option<Problem> {
+pub fn together(problems: Vec<ApiError>) -> Option<ApiError> {
     problems
         .into_iter()
-        .reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
+        .reduce(|first, next| ApiError { error: first.error + "\n" + &next.error, ..first })
 }
 
 async fn identify_all(

@@ -23,7 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::message::{Found, Problem, Shown, Step};
+use super::message::{ApiError, Found, Shown, Step};
 use super::places::Host;
 use super::resolve;
 use super::target::invalid_response;
@@ -48,7 +48,7 @@ pub const MISSING: u8 = Code::Usage.number();
 pub struct Client {
     runtime: Runtime,
     endpoints: Vec<Endpoint>,
-    silent: Option<Problem>,
+    silent: Option<ApiError>,
     details: DetailsBySocket,
     connections: Connections,
 }
@@ -56,7 +56,7 @@ pub struct Client {
 impl Client {
     /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none
     /// responds.
-    pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
+    pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, ApiError> {
         match socket {
             Some(socket) => Client::at(socket),
             None => Client::with(async |connections| discover_all(host, connections).await),
@@ -64,15 +64,15 @@ impl Client {
     }
 
     /// Returns a client for the daemon at `socket`. Fails if it does not respond.
-    pub(crate) fn at(socket: &Path) -> Result<Client, Problem> {
+    pub(crate) fn at(socket: &Path) -> Result<Client, ApiError> {
         Client::with(async |connections| discover_one(socket, connections).await)
     }
 
     fn with(
-        discover: impl AsyncFnOnce(&Connections) -> Result<(Answers, DetailsBySocket), Problem>,
-    ) -> Result<Client, Problem> {
+        discover: impl AsyncFnOnce(&Connections) -> Result<(Answers, DetailsBySocket), ApiError>,
+    ) -> Result<Client, ApiError> {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| {
-            Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}"))
+            ApiError::with_code(Code::Failed, format!("cannot query a daemon: {error}"))
         })?;
         let connections = Connections::default();
         let (Answers { endpoints, silent }, details) = runtime.block_on(discover(&connections))?;
@@ -93,7 +93,7 @@ impl Client {
 
     /// Returns the error for daemons that did not respond. Their trees may be running, but their
     /// state is unknown.
-    pub fn silent(&self) -> Option<&Problem> {
+    pub fn silent(&self) -> Option<&ApiError> {
         self.silent.as_ref()
     }
 
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Resolves the PATH argument `asked` to one daemon and a full path.
-    pub fn locate(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+    pub fn locate(&self, asked: &str) -> Result<(&Endpoint, String), ApiError> {
         let mut all = Vec::new();
         let mut nearest = None;
         for endpoint in &self.endpoints {
@@ -125,15 +125,15 @@ impl Client {
                     return Err(silent.clone());
                 }
                 let problem =
-                    Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+                    ApiError::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
                 Err(problem.hint(self.hint_for_missing(asked, nearest)))
             }
             _ => {
                 let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
                 let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
-                Err(Problem {
+                Err(ApiError {
                     paths,
-                    ..Problem::with_code(Code::Usage, error).hint("use a longer path")
+                    ..ApiError::with_code(Code::Usage, error).hint("use a longer path")
                 })
             }
         }
@@ -162,7 +162,7 @@ impl Client {
 
     /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that
     /// finished last, which `/v1/find` leaves out because no command can act on them.
-    pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+    pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), ApiError> {
         let problem = match self.locate(asked) {
             Err(problem) if problem.code == MISSING && problem.paths.is_empty() => problem,
             result => return result,
@@ -176,7 +176,7 @@ impl Client {
     /// Like [`Client::locate`], for commands that change something. While a daemon is not
     /// responding, only a full path is accepted, because a suffix could also match one of that
     /// daemon's paths.
-    pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+    pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), ApiError> {
         let (endpoint, path) = self.locate(asked)?;
         match &self.silent {
             Some(silent) if path != asked.trim_matches('/') => Err(silent.clone().hint(format!(
@@ -191,18 +191,18 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         route: Route<T>,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ApiError> {
         self.request(route.method, &endpoint.socket, &route.uri)
     }
 
     /// Sends a GET request to one daemon and parses the JSON response.
-    pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
+    pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, ApiError> {
         self.request(Method::GET, &endpoint.socket, uri)
     }
 
     /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all
     /// trees.
-    pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
+    pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, ApiError> {
         match self.get(endpoint, &(routes::status(top).uri + "?compact")) {
             // An older daemon refuses the parameter. It may also report no conditions, which depend
             // on the rest of the tree.
@@ -215,7 +215,7 @@ impl Client {
 
     /// Returns the details of the child at the full path `path`. Its rows and siblings may be
     /// missing.
-    pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Problem> {
+    pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, ApiError> {
         let uri = routes::show(path).uri;
         match self.get(endpoint, &format!("{uri}?brief")) {
             // An older daemon refuses the parameter.
@@ -281,7 +281,7 @@ impl Client {
     }
 
     /// Sends a POST request that completes immediately, and parses the JSON response.
-    pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
+    pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, ApiError> {
         self.request(Method::POST, &endpoint.socket, uri)
     }
 
@@ -290,7 +290,7 @@ impl Client {
         method: Method,
         socket: &Path,
         uri: &str,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, ApiError> {
         if method == Method::GET {
             self.runtime.block_on(self.connections.get(socket, uri))
         } else {
@@ -304,8 +304,8 @@ impl Client {
         &self,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
-        line: impl FnMut(&str) -> Result<(), Problem>,
-    ) -> Result<(), Problem> {
+        line: impl FnMut(&str) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
         let requests = questions
             .into_iter()
             .map(|(endpoint, uri)| (endpoint, Route::new(method.clone(), uri)));
@@ -316,8 +316,8 @@ impl Client {
     pub(crate) fn stream_all(
         &self,
         requests: Vec<(&Endpoint, Route<Lines>)>,
-        mut line: impl FnMut(&str) -> Result<(), Problem>,
-    ) -> Result<(), Problem> {
+        mut line: impl FnMut(&str) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
         self.stream_for(Duration::MAX, requests, &mut line).unwrap_or(Ok(()))
     }
 
@@ -326,8 +326,8 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         route: Route<Lines>,
-        line: impl FnMut(&str) -> Result<(), Problem>,
-    ) -> Result<(), Problem> {
+        line: impl FnMut(&str) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
         self.stream_all(vec![(endpoint, route)], line)
     }
 
@@ -336,7 +336,7 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         route: Route<Lines>,
-    ) -> Result<Vec<Step>, Problem> {
+    ) -> Result<Vec<Step>, ApiError> {
         let mut steps = Vec::new();
         self.follow(endpoint, route, |json| {
             steps.push(serde_json::from_str(json).map_err(|error| invalid_response(&error))?);
@@ -350,8 +350,8 @@ impl Client {
         &self,
         time: Duration,
         requests: Vec<(&Endpoint, Route<Lines>)>,
-        line: &mut dyn FnMut(&str) -> Result<(), Problem>,
-    ) -> Option<Result<(), Problem>> {
+        line: &mut dyn FnMut(&str) -> Result<(), ApiError>,
+    ) -> Option<Result<(), ApiError>> {
         let streaming = async {
             let (sender, mut receiver) = mpsc::channel(64);
             for (endpoint, route) in requests {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::control::compat;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::places::check_listener;
 use crate::control::transport::{self, Connection, Incoming, TransportError};
 use crate::os;
@@ -56,13 +56,17 @@ pub async fn ask<T: DeserializeOwned>(
     method: Method,
     socket: &Path,
     uri: &str,
-) -> Result<T, Problem> {
+) -> Result<T, ApiError> {
     get(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
 /// Sends a request to the daemon at `socket` and returns the response for streaming. There is no
 /// timeout, because some responses take long.
-pub async fn open(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Problem> {
+pub async fn open(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+) -> Result<Response<Incoming>, ApiError> {
     send(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
@@ -72,21 +76,21 @@ pub async fn follow(
     method: Method,
     socket: &Path,
     uri: &str,
-    lines: &mpsc::Sender<Result<String, Problem>>,
-) -> Result<(), Problem> {
+    lines: &mpsc::Sender<Result<String, ApiError>>,
+) -> Result<(), ApiError> {
     forward_lines(open(method, socket, uri).await?.into_body(), lines)
         .await
         .map_err(|miss| miss.into_problem(socket))
 }
 
 /// Forwards the lines of a response, until it ends or the receiver is dropped.
-pub async fn lines(answer: Response<Incoming>, lines: &mpsc::Sender<Result<String, Problem>>) {
+pub async fn lines(answer: Response<Incoming>, lines: &mpsc::Sender<Result<String, ApiError>>) {
     // An error only means that the daemon has gone away, which ends the stream too.
     let _ = forward_lines(answer.into_body(), lines).await;
 }
 
 /// Returns the error for a daemon that has not responded for `time`.
-pub async fn silent(socket: &Path, time: Duration) -> Problem {
+pub async fn silent(socket: &Path, time: Duration) -> ApiError {
     RequestError::TimedOut(time, replaceable_daemon_pid(socket).await).into_problem(socket)
 }
 
@@ -122,7 +126,7 @@ pub(super) enum RequestError {
     /// The daemon exited or was replaced before its response was complete.
     Disconnected,
     InvalidResponse(String),
-    Refused(Problem),
+    Refused(ApiError),
 }
 
 impl From<TransportError> for RequestError {
@@ -138,13 +142,13 @@ impl From<TransportError> for RequestError {
 pub(super) const ACCESS_HINT: &str = "run the command as that user or as root, or as a member of the group in that daemon's `socket_group` setting";
 
 impl RequestError {
-    pub(super) fn into_problem(self, socket: &Path) -> Problem {
+    pub(super) fn into_problem(self, socket: &Path) -> ApiError {
         let socket = socket.display();
 
         match self {
             RequestError::Refused(problem) => problem,
             RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Problem::new(
+                ApiError::new(
                     NOT_PERMITTED,
                     format!("cannot access the daemon at {socket}: it belongs to another user"),
                 )
@@ -156,7 +160,7 @@ impl RequestError {
                     ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
                     _ => error.to_string(),
                 };
-                Problem::with_code(
+                ApiError::with_code(
                     Code::NoDaemon,
                     format!("cannot reach a daemon at {socket}: {why}"),
                 )
@@ -172,14 +176,14 @@ impl RequestError {
                         "if it stays unresponsive, run kill -9 {pid}; the keeper starts a new daemon and services keep running"
                     )
                 });
-                Problem { hint, ..Problem::with_code(Code::TryAgain, error) }
+                ApiError { hint, ..ApiError::with_code(Code::TryAgain, error) }
             }
-            RequestError::Disconnected => Problem::with_code(
+            RequestError::Disconnected => ApiError::with_code(
                 Code::TryAgain,
                 format!("lost the connection to the daemon at {socket}"),
             )
             .hint("try again; after a crash or an upgrade, a new daemon starts within moments"),
-            RequestError::InvalidResponse(why) => Problem::with_code(
+            RequestError::InvalidResponse(why) => ApiError::with_code(
                 Code::TryAgain,
                 format!("invalid response from the daemon at {socket}: {why}"),
             ),
@@ -251,7 +255,7 @@ async fn listener_pid(socket: &Path) -> Option<i32> {
 
 async fn forward_lines(
     mut body: Incoming,
-    lines: &mpsc::Sender<Result<String, Problem>>,
+    lines: &mpsc::Sender<Result<String, ApiError>>,
 ) -> Result<(), RequestError> {
     let mut rest = Vec::new();
     while let Some(data) = transport::next_chunk(&mut body).await? {
@@ -277,7 +281,7 @@ pub(super) async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, R
     Ok(bytes)
 }
 
-/// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
+/// Sends one request on a new connection. An unsuccessful response is turned into its [`ApiError`].
 async fn send(
     method: Method,
     socket: &Path,
@@ -305,7 +309,7 @@ async fn send_as_is(
 pub(super) fn check_length(uri: &str) -> Result<(), RequestError> {
     crate::util::input::limits::REQUEST_URL.check(uri.len()).map_err(|exceeded| {
         let error = format!("cannot send the request: {exceeded}");
-        RequestError::Refused(Problem::with_code(Code::Usage, error))
+        RequestError::Refused(ApiError::with_code(Code::Usage, error))
     })
 }
 
@@ -322,7 +326,7 @@ pub(super) async fn connect(socket: &Path) -> Result<Connection, RequestError> {
     Ok(Connection::over(stream).await?)
 }
 
-/// Sends one request on `connection`. An unsuccessful response is turned into its [`Problem`].
+/// Sends one request on `connection`. An unsuccessful response is turned into its [`ApiError`].
 pub(super) async fn send_on(
     connection: &mut Connection,
     method: Method,

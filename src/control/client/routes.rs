@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::request::{self, encode};
-use crate::control::message::{Daemon, Problem, Shown, ShownWithOrder, Up};
+use crate::control::message::{ApiError, Daemon, Shown, ShownWithOrder, Up};
 use crate::record::Line;
 use crate::record::analysis::condition::Report;
 use crate::record::analysis::problems::ProblemList;
@@ -25,7 +25,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::output::stores::Store;
 use crate::record::view::Row;
 use crate::record::waits::OpenWait;
-use crate::runtime::changes::Listed;
+use crate::runtime::changes::RevisionEntry;
 use crate::runtime::changes::changed_code::ChangedCode;
 use crate::runtime::supervisord::programs::Listing;
 use crate::settings::Setting;
@@ -96,12 +96,12 @@ impl<T> Route<T> {
 
 impl<T: DeserializeOwned> Route<T> {
     /// The async form of [`Client::call`](super::Client::call).
-    pub(crate) async fn call(self, socket: &Path) -> Result<T, Problem> {
+    pub(crate) async fn call(self, socket: &Path) -> Result<T, ApiError> {
         self.call_within(request::TIMEOUT, socket).await
     }
 
     /// Like [`Route::call`], with another timeout.
-    pub(crate) async fn call_within(self, time: Duration, socket: &Path) -> Result<T, Problem> {
+    pub(crate) async fn call_within(self, time: Duration, socket: &Path) -> Result<T, ApiError> {
         let body = request::fetch(time, self.method, socket, &self.uri).await;
         body.and_then(|body| request::parse(&body)).map_err(|miss| miss.into_problem(socket))
     }
@@ -112,8 +112,8 @@ impl Route<Lines> {
     pub(crate) async fn forward(
         self,
         socket: &Path,
-        lines: &mpsc::Sender<Result<String, Problem>>,
-    ) -> Result<(), Problem> {
+        lines: &mpsc::Sender<Result<String, ApiError>>,
+    ) -> Result<(), ApiError> {
         request::follow(self.method, socket, &self.uri, lines).await
     }
 
@@ -220,7 +220,7 @@ pub(crate) fn rollback(tree: &str) -> Route<Lines> {
     post("/v1/rollback").with("tree", tree)
 }
 
-pub(crate) fn revisions(tree: &str) -> Route<Vec<Listed>> {
+pub(crate) fn revisions(tree: &str) -> Route<Vec<RevisionEntry>> {
     get("/v1/revisions").unless_empty("tree", tree)
 }
 
@@ -258,9 +258,9 @@ pub(crate) fn millis(time: Duration) -> String {
 #[cfg(feature = "full")]
 mod full {
     use super::{Duration, FactLine, Lines, Route, get, millis, post};
-    use crate::cluster::looks::Look;
+    use crate::cluster::fence_checks::FenceCheck;
     use crate::control::cluster::condition::ClusterReport;
-    use crate::control::cluster::sheet::{Foretold, Sheet};
+    use crate::control::cluster::status::{ClusterStatus, Foretold};
     use crate::os::Members;
     use crate::record::analysis::availability::Availability;
     use crate::record::analysis::incidents::Incidents;
@@ -326,7 +326,7 @@ mod full {
     }
 
     /// The cluster status without its verdicts.
-    pub(crate) fn cluster_sheet() -> Route<Sheet> {
+    pub(crate) fn cluster_sheet() -> Route<ClusterStatus> {
         cluster().read_as()
     }
 
@@ -338,7 +338,7 @@ mod full {
         get("/v1/cluster/foresee").with("dead", dead.join(","))
     }
 
-    pub(crate) fn test_fence_agents(node: &str) -> Route<Vec<Look>> {
+    pub(crate) fn test_fence_agents(node: &str) -> Route<Vec<FenceCheck>> {
         get("/v1/cluster/fence").with("node", node)
     }
 

@@ -54,7 +54,7 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         connections: Connections::default(),
     };
 
-    let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);
+    let path = |found: Result<(&Endpoint, String), ApiError>| found.map(|(_, path)| path);
     assert_eq!(path(client.locate("web")).unwrap(), "shop/web");
     assert_eq!(path(client.locate_to_change("shop/web")).unwrap(), "shop/web");
     let problem = path(client.locate_to_change("web")).unwrap_err();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Name, Register};
 
-use super::sheet::{Part, Seen, Sheet};
+use super::status::{ClusterStatus, Part, Seen};
 use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
 use crate::record::analysis::condition::Condition::{
@@ -16,12 +16,12 @@ use crate::record::analysis::condition::Condition::{
 };
 use crate::record::analysis::condition::RowCondition;
 
-/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are
+/// The response of `/v1/cluster`. [`ClusterStatus`] is public and cannot gain fields, so the verdicts are
 /// kept beside it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
-    pub sheet: Sheet,
+    pub status: ClusterStatus,
     verdicts: HashMap<String, RowCondition>,
     failsafe: HashMap<String, Failsafe>,
     survival: HashMap<String, Survival>,
@@ -43,18 +43,19 @@ impl ClusterReport {
     /// Computes the verdict of each group. `published` returns the verdict of a group's owner.
     /// Owners publish none for a healthy group.
     pub(crate) fn assess(
-        sheet: Sheet,
+        cluster_status: ClusterStatus,
         published: impl Fn(&str) -> Option<RowCondition>,
     ) -> ClusterReport {
-        let verdict =
-            |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
+        let verdict = |part: &Part| {
+            (part.group.clone(), assess(&cluster_status, part, published(&part.group)))
+        };
         ClusterReport {
-            verdicts: sheet.groups.iter().map(verdict).collect(),
+            verdicts: cluster_status.groups.iter().map(verdict).collect(),
             failsafe: HashMap::new(),
             survival: HashMap::new(),
             starts: HashMap::new(),
             is_cut_off: false,
-            sheet,
+            status: cluster_status,
         }
     }
 
@@ -78,7 +79,7 @@ impl ClusterReport {
     ) -> ClusterReport {
         let start = |part: &Part| published(&part.group).filter(|start| start.epoch == part.epoch);
         self.starts = self
-            .sheet
+            .status
             .groups
             .iter()
             .filter_map(|part| Some((part.group.clone(), start(part)?)))
@@ -94,19 +95,19 @@ impl ClusterReport {
     /// report that it is cut off, but a group of its own in failsafe mode shows it.
     pub(crate) fn has_etcd(&self) -> bool {
         let runs_on_promises = |part: &Part| {
-            part.node.as_ref() == Some(&self.sheet.node)
+            part.node.as_ref() == Some(&self.status.node)
                 && matches!(self.failsafe(part), Some(Failsafe::Active))
         };
 
-        self.sheet.term.is_some()
+        self.status.term.is_some()
             && !self.is_cut_off
-            && !self.sheet.groups.iter().any(runs_on_promises)
+            && !self.status.groups.iter().any(runs_on_promises)
     }
 
     /// Adds the state of failsafe mode.
     pub(crate) fn with_failsafe(mut self, statuses: &[(Name, Status)]) -> ClusterReport {
         for (group, status) in statuses {
-            let Some(part) = self.sheet.groups.iter().find(|part| part.group == **group) else {
+            let Some(part) = self.status.groups.iter().find(|part| part.group == **group) else {
                 continue;
             };
             let state = match status {
@@ -115,8 +116,10 @@ impl ClusterReport {
                 _ => Failsafe::Ready,
             };
             self.failsafe.insert(part.group.clone(), state);
-            if let Some(node) =
-                part.node.as_deref().filter(|_| *status == Status::Active && self.sheet.is_up(part))
+            if let Some(node) = part
+                .node
+                .as_deref()
+                .filter(|_| *status == Status::Active && self.status.is_up(part))
             {
                 self.verdicts.insert(part.group.clone(), in_failsafe_mode(node));
             }
@@ -128,9 +131,9 @@ impl ClusterReport {
     /// others.
     pub(crate) fn without_etcd(mut self) -> ClusterReport {
         self.is_cut_off = true;
-        let me = self.sheet.node.clone();
+        let me = self.status.node.clone();
 
-        for part in &mut self.sheet.groups {
+        for part in &mut self.status.groups {
             let is_failsafe = matches!(self.failsafe.get(&part.group), Some(Failsafe::Active));
             // A short delay of etcd must not make a command believe that the group has nowhere to
             // go.
@@ -159,7 +162,7 @@ impl ClusterReport {
 
     /// Returns the groups that run in failsafe mode, and stop if the reporting node does.
     pub(crate) fn groups_at_risk(&self) -> impl Iterator<Item = &Part> {
-        self.sheet.groups.iter().filter(|part| {
+        self.status.groups.iter().filter(|part| {
             matches!(self.failsafe(part), Some(Failsafe::Active))
                 && part.node.is_some()
                 && !is_retained(part)
@@ -175,19 +178,19 @@ impl ClusterReport {
     }
 }
 
-impl From<Sheet> for ClusterReport {
-    fn from(sheet: Sheet) -> ClusterReport {
-        ClusterReport::assess(sheet, |_| None)
+impl From<ClusterStatus> for ClusterReport {
+    fn from(cluster_status: ClusterStatus) -> ClusterReport {
+        ClusterReport::assess(cluster_status, |_| None)
     }
 }
 
 impl From<ClusterReport> for Value {
     fn from(report: ClusterReport) -> Value {
-        let mut whole = json!(report.sheet);
+        let mut whole = json!(report.status);
         if report.is_cut_off {
             whole["cut_off"] = true.into();
         }
-        for (at, part) in report.sheet.groups.iter().enumerate() {
+        for (at, part) in report.status.groups.iter().enumerate() {
             if let (Value::Object(group), Value::Object(verdict)) =
                 (&mut whole["groups"][at], json!(report.verdict(part)))
             {
@@ -209,10 +212,10 @@ impl TryFrom<Value> for ClusterReport {
     type Error = serde_json::Error;
 
     fn try_from(whole: Value) -> Result<ClusterReport, serde_json::Error> {
-        let mut report = ClusterReport::from(Sheet::deserialize(&whole)?);
+        let mut report = ClusterReport::from(ClusterStatus::deserialize(&whole)?);
         report.is_cut_off = whole["cut_off"] == true;
         // An older daemon reports no verdicts, and then the computed ones remain.
-        for (at, part) in report.sheet.groups.iter().enumerate() {
+        for (at, part) in report.status.groups.iter().enumerate() {
             if let Ok(verdict) = RowCondition::deserialize(&whole["groups"][at]) {
                 report.verdicts.insert(part.group.clone(), verdict);
             }
@@ -249,11 +252,11 @@ pub(crate) fn is_retained(part: &Part) -> bool {
 
 /// Returns whether the tree of a group was removed from all nodes, so that only the cluster state
 /// remembers it.
-pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
-    sheet.engine.is_none()
+pub(crate) fn is_retired(cluster_status: &ClusterStatus, part: &Part) -> bool {
+    cluster_status.engine.is_none()
         && part.node.is_none()
         && part.candidates.is_empty()
-        && !sheet.nodes.iter().any(|node| node.trees.contains(&part.group))
+        && !cluster_status.nodes.iter().any(|node| node.trees.contains(&part.group))
 }
 
 /// Returns whether a group is down and stays down until an operator starts it.
@@ -262,12 +265,14 @@ pub(crate) fn is_stopped(part: &Part) -> bool {
 }
 
 /// Returns why no node other than its owner can run a group, or `None` if one can.
-pub(crate) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
+pub(crate) fn why_nowhere_to_go(cluster_status: &ClusterStatus, part: &Part) -> Option<String> {
     let is_other = |node: &str| part.node.as_deref() != Some(node);
     // A node without the group's tree does not know its candidates, only which nodes have the tree.
     if part.candidates.is_empty() {
-        let mut able =
-            sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
+        let mut able = cluster_status
+            .nodes
+            .iter()
+            .filter(|node| node.state == Seen::Alive && node.drained.is_none());
         let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
         return (!exists).then(|| "no other node that has its tree is available".to_owned());
     }
@@ -281,15 +286,21 @@ pub(crate) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
     })
 }
 
-fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCondition {
+fn assess(
+    cluster_status: &ClusterStatus,
+    part: &Part,
+    published: Option<RowCondition>,
+) -> RowCondition {
     let Some(name) = &part.node else {
         return match () {
-            () if is_retired(sheet, part) => RowCondition::new(Stopped, "No node has its tree."),
+            () if is_retired(cluster_status, part) => {
+                RowCondition::new(Stopped, "No node has its tree.")
+            }
             () if is_stopped(part) => RowCondition::new(Stopped, format!("It was {}.", part.why)),
-            () if sheet.engine.is_none() && sheet.revision == 0 => {
+            () if cluster_status.engine.is_none() && cluster_status.revision == 0 => {
                 RowCondition::new(Unknown, "etcd has not responded yet.")
             }
-            () if sheet.engine.is_none() && part.by.is_none() => {
+            () if cluster_status.engine.is_none() && part.by.is_none() => {
                 RowCondition::new(Starting, "It has not been placed yet.")
             }
             () => {
@@ -301,9 +312,9 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCon
     if let Some(waits) = &part.waits {
         return RowCondition::new(Failed, format!("It {waits}."));
     }
-    let is_cut_off = *name == sheet.node && sheet.term.is_none();
-    if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
-        let state = if sheet.engine.is_some() {
+    let is_cut_off = *name == cluster_status.node && cluster_status.term.is_none();
+    if is_cut_off || cluster_status.node(name).is_none_or(|node| node.state != Seen::Alive) {
+        let state = if cluster_status.engine.is_some() {
             "is offline or has no quorum"
         } else {
             "sends no heartbeats"

@@ -8,7 +8,11 @@
 pub(crate) mod condition;
 pub(super) mod outage;
 mod preview;
-pub mod sheet;
+pub mod status;
+
+/// The name of [`status`](self::status) up to version 0.9.
+#[doc(hidden)]
+pub use self::status as sheet;
 
 use std::time::Duration;
 
@@ -19,7 +23,7 @@ use woodward_engine::cluster::register::Order;
 use woodward_engine::cluster::{Name, Request};
 
 use super::api::DaemonApi;
-use super::message::Problem;
+use super::message::ApiError;
 use super::params::Params;
 use super::server::{Peer, ServerState, json};
 use crate::cluster::Handle;
@@ -30,7 +34,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
 use crate::util::report::Code;
 use condition::ClusterReport;
-use sheet::Sheet;
+use status::ClusterStatus;
 
 /// How long to wait for a command to be stored. It may still take effect after the timeout.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
@@ -43,19 +47,19 @@ const COMMANDS: &str =
 pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     let handle = cluster_handle(&server)?;
     handle.refresh().await;
-    let sheet = Sheet::of(
+    let cluster_status = ClusterStatus::of(
         &handle.view(),
         &server.cluster_name(),
         handle.members(),
-        clock::lasting(),
+        clock::boottime(),
         clock::wall(),
     );
-    let sheet = Sheet { agents: handle.looks(), ..sheet };
-    let report = ClusterReport::assess(sheet, |group| {
+    let cluster_status = ClusterStatus { agents: handle.looks(), ..cluster_status };
+    let report = ClusterReport::assess(cluster_status, |group| {
         handle
             .link_trouble(group)
             .or_else(|| handle.trouble(group))
@@ -72,7 +76,7 @@ pub(super) async fn show<H: DaemonApi>(
 pub(super) async fn test_fence_agents<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let node = params.required("node")?;
     params.finish()?;
     Ok(json(StatusCode::OK, &cluster_handle(&server)?.look(&node).await))
@@ -83,7 +87,7 @@ pub(super) async fn test_fence_agents<H: DaemonApi>(
 pub(super) async fn record<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     let mut facts = steady(server.daemon.history().await);
     facts.retain(|fact| {
@@ -105,7 +109,7 @@ pub(super) async fn record<H: DaemonApi>(
 pub(super) async fn preview<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let dead = params.required("dead")?;
     params.finish()?;
     let handle = cluster_handle(&server)?;
@@ -119,7 +123,7 @@ pub(super) async fn preview<H: DaemonApi>(
     if let Some(stranger) = dead.iter().find(|node| !known(node)) {
         let error =
             format!("cannot predict the failure of {stranger}: there is no node with that name");
-        return Err(Problem::with_code(Code::Usage, error).hint("woodward cluster status"));
+        return Err(ApiError::with_code(Code::Usage, error).hint("woodward cluster status"));
     }
     let placed = outage::foresee(&handle, &dead)?;
     Ok(json(StatusCode::OK, &preview::with_obstacles(&handle, &dead, placed)))
@@ -131,7 +135,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     Path(verb): Path<String>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let handle = cluster_handle(&server)?;
     let mut name = |name: &str| params.take(name).map(|text| Name::from(text.as_str()));
     let group = name("group");
@@ -144,7 +148,10 @@ pub(super) async fn handle_command<H: DaemonApi>(
     params.finish()?;
 
     let missing = |what: &str| {
-        Problem::with_code(Code::Usage, format!("cannot {verb}: `{what}=` is missing in the query"))
+        ApiError::with_code(
+            Code::Usage,
+            format!("cannot {verb}: `{what}=` is missing in the query"),
+        )
     };
     let group = || group.clone().ok_or_else(|| missing("group"));
     let named = || node.clone().ok_or_else(|| missing("node"));
@@ -164,14 +171,14 @@ pub(super) async fn handle_command<H: DaemonApi>(
         "pause" => match lasts {
             Some(Ok(lasts)) => (Request::Pause { lasts, order }, Name::from("the cluster")),
             _ => {
-                return Err(Problem::with_code(
+                return Err(ApiError::with_code(
                     Code::Usage,
                     "cannot pause: `lasts=` must be a number of milliseconds",
                 ));
             }
         },
         other => {
-            return Err(Problem::with_code(
+            return Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot {other}: unknown cluster command"),
             )
@@ -191,21 +198,21 @@ pub(super) async fn handle_command<H: DaemonApi>(
     match tokio::time::timeout(TIMEOUT, submit).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &())),
         Ok(Err(why)) => {
-            let problem = Problem::with_code(Code::Failed, format!("cannot {verb} {what}: {why}"));
+            let problem = ApiError::with_code(Code::Failed, format!("cannot {verb} {what}: {why}"));
             Err(problem.hint("woodward cluster status"))
         }
         Err(_) => {
             let error = format!(
                 "cannot {verb} {what} yet: etcd does not respond; the request may still take effect"
             );
-            Err(Problem::with_code(Code::TryAgain, error).hint("woodward cluster status"))
+            Err(ApiError::with_code(Code::TryAgain, error).hint("woodward cluster status"))
         }
     }
 }
 
-fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
+fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, ApiError> {
     server.cluster.clone().ok_or_else(|| {
-        Problem::with_code(
+        ApiError::with_code(
             Code::Usage,
             "cannot run cluster commands: this node is not part of a cluster",
         )

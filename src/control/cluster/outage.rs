@@ -10,10 +10,10 @@ use woodward_engine::cluster::{Name, Request, View};
 
 use super::TIMEOUT;
 use super::condition::in_failsafe_mode;
-use super::sheet::Foretold;
+use super::status::Foretold;
 use crate::cluster::Handle;
 use crate::cluster::lookup::{is_in_phase, node_of};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::util::report::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -87,7 +87,7 @@ pub(in crate::control) async fn check(
     handle: &Handle,
     request: &Request,
     action: &str,
-) -> Result<(), Problem> {
+) -> Result<(), ApiError> {
     let cleared = async {
         while obstacle(handle, request).is_some() {
             sleep(POLL_INTERVAL).await;
@@ -96,7 +96,7 @@ pub(in crate::control) async fn check(
 
     match timeout(TIMEOUT / 2, cleared).await.err().and_then(|_| obstacle(handle, request)) {
         Some((why, hint)) => {
-            Err(Problem::with_code(Code::Failed, format!("cannot {action}: {why}")).hint(hint))
+            Err(ApiError::with_code(Code::Failed, format!("cannot {action}: {why}")).hint(hint))
         }
         None => Ok(()),
     }
@@ -104,7 +104,7 @@ pub(in crate::control) async fn check(
 
 /// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them
 /// loses its lease.
-pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, Problem> {
+pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, ApiError> {
     let view = handle.view();
     let me = &view.me;
     let promised = promised_groups(handle);
@@ -129,7 +129,7 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, P
     let mut foreseen = view.foresee(&failing);
     if handle.is_cut_off() && view.pause.is_none() && (promised.is_empty() || foreseen.is_empty()) {
         let error = format!("cannot predict the outcome: {me} cannot reach etcd");
-        return Err(Problem::with_code(Code::TryAgain, error)
+        return Err(ApiError::with_code(Code::TryAgain, error)
             .hint("repair etcd, or use a node that can reach it"));
     }
 

@@ -4,7 +4,7 @@
 use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
 
-use super::sheet::Foretold;
+use super::status::Foretold;
 use crate::cluster::Handle;
 use crate::cluster::lookup::node_of;
 use crate::cluster::survival::Evidence;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::refusal::{cannot, is_running};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::plan::Plan;
 use crate::record::format::is_within;
 use crate::record::state::ChildState;
@@ -27,7 +27,7 @@ pub(super) fn in_use(
     path: &str,
     followers: &[String],
     rows: impl FnOnce() -> Vec<ChildState>,
-) -> Option<Problem> {
+) -> Option<ApiError> {
     let points = mounted_within(plan, path);
     if points.is_empty() {
         return None;
@@ -52,7 +52,7 @@ pub(super) fn in_use(
 
 /// Returns the error of a stop whose unmount has reported `failure`, or whose disk an earlier stop
 /// has left mounted.
-pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> Option<Problem> {
+pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> Option<ApiError> {
     let why = match failure {
         Some(why) => why,
         // A standby may have a share mounted, and the cluster keeps its own record of failed

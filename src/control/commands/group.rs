@@ -13,9 +13,9 @@ use crate::cluster::Handle;
 use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::api::DaemonApi;
 use crate::control::cluster::condition::{is_retained, is_stopped, why_nowhere_to_go};
-use crate::control::cluster::sheet::{Seen, Sheet};
+use crate::control::cluster::status::{ClusterStatus, Seen};
 use crate::control::cluster::{TIMEOUT, outage};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -101,16 +101,16 @@ impl<H: DaemonApi> CommandTask<H> {
     }
 
     /// Stores the request in the cluster state, and returns the group's epoch before it.
-    async fn request_placement(&self, cluster: &Handle) -> Result<u64, Problem> {
+    async fn request_placement(&self, cluster: &Handle) -> Result<u64, ApiError> {
         let request = Request::Start { group: Name::from(self.path.as_str()) };
 
         // After a stop, this node owns the group until its hooks have run. An earlier request would
         // be lost.
         let epoch = loop {
             outage::check(cluster, &request, &format!("start {}", self.path)).await?;
-            let sheet = self.cluster_status(cluster).await?;
-            let part = sheet.group(&self.path);
-            let is_owner = part.is_some_and(|part| part.node.as_ref() == Some(&sheet.node));
+            let status = self.cluster_status(cluster).await?;
+            let part = status.group(&self.path);
+            let is_owner = part.is_some_and(|part| part.node.as_ref() == Some(&status.node));
             if !is_owner || !self.is_stopped_here() || part.is_some_and(is_retained) {
                 break part.map_or(0, |part| part.epoch);
             }
@@ -122,8 +122,8 @@ impl<H: DaemonApi> CommandTask<H> {
             Ok(Err(why)) => {
                 // The cluster refuses to start a group that has a node, but `start` may be
                 // repeated.
-                let sheet = self.cluster_status(cluster).await?;
-                let is_placed = sheet
+                let status = self.cluster_status(cluster).await?;
+                let is_placed = status
                     .group(&self.path)
                     .is_some_and(|part| part.node.is_some() && part.wish.is_none());
 
@@ -137,14 +137,14 @@ impl<H: DaemonApi> CommandTask<H> {
         &self,
         cluster: &Handle,
         epoch_before: u64,
-    ) -> Result<Placement, Problem> {
+    ) -> Result<Placement, ApiError> {
         let cannot = |why: &str| refusal::cannot("start", &self.path, why);
         let mut verdict_due = clock::now() + VERDICT_DELAY;
 
         loop {
-            let sheet = self.cluster_status(cluster).await?;
+            let status = self.cluster_status(cluster).await?;
             let part =
-                sheet.group(&self.path).ok_or_else(|| cannot("the cluster has no such group"))?;
+                status.group(&self.path).ok_or_else(|| cannot("the cluster has no such group"))?;
             let is_active = part.phase.as_deref() == Some("active");
             let is_new = part.epoch > epoch_before;
 
@@ -160,10 +160,10 @@ impl<H: DaemonApi> CommandTask<H> {
                 .filter(|_| is_new || cluster.trouble(&self.path).is_some());
 
             match &part.node {
-                Some(node) if is_active && *node == sheet.node => return Ok(Placement::Here),
+                Some(node) if is_active && *node == status.node => return Ok(Placement::Here),
                 Some(_) if is_active && is_pending => {}
                 Some(node)
-                    if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) =>
+                    if is_active && status.node(node).is_some_and(|it| it.state == Seen::Alive) =>
                 {
                     if let Some(why) = failure {
                         let problem = cannot(&format!("{} is on {node}, but {why}", self.path));
@@ -195,7 +195,7 @@ impl<H: DaemonApi> CommandTask<H> {
             // The request first leaves the group without a node. That is final only if no node can
             // take it.
             if let Some(why) =
-                why_nowhere_to_go(&sheet, part).filter(|_| is_new && part.node.is_none())
+                why_nowhere_to_go(&status, part).filter(|_| is_new && part.node.is_none())
             {
                 return Err(cannot(&format!("no node is able to run it: {why}")));
             }
@@ -205,12 +205,13 @@ impl<H: DaemonApi> CommandTask<H> {
 
     /// Returns the current cluster status. Without a lease, this node cannot know that it is
     /// current.
-    async fn cluster_status(&self, cluster: &Handle) -> Result<Sheet, Problem> {
+    async fn cluster_status(&self, cluster: &Handle) -> Result<ClusterStatus, ApiError> {
         cluster.refresh().await;
-        let sheet = Sheet::of(&cluster.view(), "", Vec::new(), clock::lasting(), clock::wall());
+        let status =
+            ClusterStatus::of(&cluster.view(), "", Vec::new(), clock::boottime(), clock::wall());
 
-        if sheet.term.is_some() {
-            Ok(sheet)
+        if status.term.is_some() {
+            Ok(status)
         } else {
             Err(self.not_yet("this node has no lease from etcd"))
         }
@@ -223,7 +224,7 @@ impl<H: DaemonApi> CommandTask<H> {
             .is_some_and(|row| row.state == State::Stopped)
     }
 
-    fn not_yet(&self, why: &str) -> Problem {
-        Problem::with_code(Code::TryAgain, format!("cannot start {} yet: {why}", self.path))
+    fn not_yet(&self, why: &str) -> ApiError {
+        ApiError::with_code(Code::TryAgain, format!("cannot start {} yet: {why}", self.path))
     }
 }

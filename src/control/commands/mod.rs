@@ -20,7 +20,7 @@ use self::outcome::{Concern, Follower, SeenEvents};
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
-use super::message::{Problem, Step, WithCutWork};
+use super::message::{ApiError, Step, WithCutWork};
 use super::params::Params;
 use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolve_one};
 use crate::os::clock;
@@ -53,7 +53,7 @@ impl ChildCommand {
         verb: &str,
         params: &mut Params,
         daemon: &Backend<H>,
-    ) -> Result<ChildCommand, Problem> {
+    ) -> Result<ChildCommand, ApiError> {
         Ok(match verb {
             "start" => match params.take_prefixed("arg") {
                 args if args.is_empty() => ChildCommand::Engine("start", Verb::Start),
@@ -76,7 +76,7 @@ impl ChildCommand {
                 let signal = params
                     .parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
                 let signal = signal.ok_or_else(|| {
-                    Problem::with_code(
+                    ApiError::with_code(
                         Code::Usage,
                         "cannot signal: `signal=` is missing in the query".to_owned(),
                     )
@@ -85,7 +85,7 @@ impl ChildCommand {
             }
             "reload" => ChildCommand::ServiceAction("reload", ServiceAction::Reload),
             other => {
-                return Err(Problem::with_code(
+                return Err(ApiError::with_code(
                     Code::Usage,
                     format!("unknown command \"{other}\""),
                 )
@@ -136,7 +136,7 @@ impl ChildCommand {
         path: &str,
         plan: Option<&Plan>,
         impact: &Impact,
-    ) -> Option<Problem> {
+    ) -> Option<ApiError> {
         let Some(plan) = plan else {
             return refusal::of_invalid_tree(self.name(), &daemon.states_around(path));
         };
@@ -186,7 +186,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     Path(verb): Path<String>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let daemon = server.daemon;
     #[cfg(feature = "full")]
     let cluster = server.cluster;
@@ -307,34 +307,34 @@ enum CommandError {
 impl CommandError {
     /// Returns the error for the client. `about` is the child that the command is about, and `path`
     /// the requested one.
-    fn into_problem(self, verb: &str, about: &str, path: &str) -> Problem {
+    fn into_problem(self, verb: &str, about: &str, path: &str) -> ApiError {
         match self {
             CommandError::ServiceAction(error @ ServiceActionError::NoReload(_)) => {
-                Problem::with_code(Code::Usage, error.to_string())
+                ApiError::with_code(Code::Usage, error.to_string())
                     .hint("add reload = { signal = \"SIGHUP\" } to the service in the tree file")
             }
             CommandError::ServiceAction(error @ ServiceActionError::NoWorker(_)) => {
-                Problem::with_code(Code::Usage, error.to_string())
+                ApiError::with_code(Code::Usage, error.to_string())
                     .hint("name a service that has a pid in woodward status")
             }
             CommandError::ServiceAction(
                 error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
-            ) => Problem::with_code(Code::Failed, error.to_string())
+            ) => ApiError::with_code(Code::Failed, error.to_string())
                 .hint(format!("woodward why {about}")),
             CommandError::Instance(InstanceError::Closed(_))
-            | CommandError::ServiceAction(ServiceActionError::Closed(_)) => Problem::with_code(
+            | CommandError::ServiceAction(ServiceActionError::Closed(_)) => ApiError::with_code(
                 Code::TryAgain,
                 format!("cannot {verb} {about}: the daemon is stopping"),
             ),
             CommandError::Instance(error @ InstanceError::Arguments { .. }) => {
-                Problem::with_code(Code::Usage, error.to_string())
+                ApiError::with_code(Code::Usage, error.to_string())
                     .hint(format!("woodward start {path} --arg NAME=VALUE"))
             }
             CommandError::Saving(failure) => super::revisions::problem(failure),
             CommandError::Cancelled(why) => {
                 let code =
                     if why == Cancellation::Stopping { Code::TryAgain } else { Code::Failed };
-                Problem::with_code(code, format!("cannot {verb} {about}: {why}"))
+                ApiError::with_code(code, format!("cannot {verb} {about}: {why}"))
             }
             CommandError::Lost => refusal::cannot(verb, about, "the daemon lost the request"),
         }
@@ -510,7 +510,7 @@ impl<H: DaemonApi> CommandTask<H> {
         Some(Goal { uptimes, began: clock::now(), ..goal })
     }
 
-    fn outcome(&self, path: &str, problem: Option<Problem>, lines: Vec<Line>) -> Step {
+    fn outcome(&self, path: &str, problem: Option<ApiError>, lines: Vec<Line>) -> Step {
         let row = self.daemon.view_around(path).row(path).cloned().map(Box::new);
         Step::Outcome { path: path.to_owned(), row, problem, lines }
     }

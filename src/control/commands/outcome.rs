@@ -13,7 +13,7 @@ use woodward_engine::effect::ErrorKind;
 
 use super::{CommandError, CommandTask, disks, refusal};
 use crate::control::api::DaemonApi;
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::os::process::started_containers::{StartedContainer, stop_hint};
 use crate::record::events::fact::FactLine;
@@ -46,7 +46,7 @@ enum Ending {
     /// The client has disconnected.
     Abandoned,
     /// The processes have stopped, but a disk has not been released or a container may be running.
-    Incomplete(Box<Problem>),
+    Incomplete(Box<ApiError>),
     NotCarriedOut(CommandError),
     Refused(ErrorKind),
     Unmet(Box<Unmet>),
@@ -158,14 +158,14 @@ impl<H: DaemonApi> Follower<'_, H> {
     }
 
     /// Returns the error of a stop that has not released a disk.
-    fn kept_disk(&self) -> Option<Problem> {
+    fn kept_disk(&self) -> Option<ApiError> {
         let CommandTask { daemon, path, .. } = self.task;
         let plan = daemon.plan_of(path)?;
         disks::not_released(&plan, path, self.seen.failed_unmount.clone())
     }
 
     /// Returns the error of a stop after which Docker containers may still be running.
-    fn surviving_containers(&self) -> Option<Problem> {
+    fn surviving_containers(&self) -> Option<ApiError> {
         let CommandTask { daemon, path, .. } = self.task;
         let mut containers = daemon.handle().ok()?.record().started_containers().all();
         containers.retain(|container| is_within(&container.path, path));
@@ -272,7 +272,7 @@ impl<H: DaemonApi> Follower<'_, H> {
             .failure
             .map(|(path, why)| if path == about { why } else { format!("{path}: {why}") });
 
-        let problem: Option<Problem> = match ending {
+        let problem: Option<ApiError> = match ending {
             Ending::Abandoned => return None,
             Ending::Done if verb == "release" => {
                 refusal::of_release(about, &task.daemon.states_around(about))

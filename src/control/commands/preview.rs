@@ -6,7 +6,7 @@ use woodward_engine::Verb;
 use super::{ChildCommand, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::backend::Backend;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::params::Params;
 use crate::control::revisions;
 use crate::control::server::{self, ConnectInfo, Peer, Response, ServerState, json, resolve_one};
@@ -18,12 +18,12 @@ pub(in crate::control) async fn refusal<H: DaemonApi>(
     server::State(server): server::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let daemon = server.daemon;
     let name = params.required("command")?;
     if !matches!(name.as_str(), "stop" | "restart") {
         let error = format!("cannot read command={name}: expected stop or restart");
-        return Err(Problem::with_code(Code::Usage, error));
+        return Err(ApiError::with_code(Code::Usage, error));
     }
 
     let command = ChildCommand::parse(&name, &mut params, &daemon)?;
@@ -40,7 +40,7 @@ async fn predict<H: DaemonApi>(
     command: &ChildCommand,
     path: &str,
     who: &Who,
-) -> Option<Problem> {
+) -> Option<ApiError> {
     let impact = command.impact(daemon, path).await;
     if let Some(problem) = command.refusal(daemon, path, daemon.plan_of(path).as_deref(), &impact) {
         return Some(problem);

@@ -2,7 +2,7 @@
 
 use woodward_engine::effect::ErrorKind;
 
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
 use crate::record::format::{is_within, parent};
@@ -12,8 +12,8 @@ use crate::runtime::verdict::waiting::describe;
 use crate::util::report::Code;
 
 /// Returns the error of a command.
-pub(super) fn cannot(verb: &str, path: &str, why: &str) -> Problem {
-    Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}"))
+pub(super) fn cannot(verb: &str, path: &str, why: &str) -> ApiError {
+    ApiError::with_code(Code::Failed, format!("cannot {verb} {path}: {why}"))
 }
 
 /// Explains an error from the engine. `failure` is the reason for the last failed start during the
@@ -24,7 +24,7 @@ pub(super) fn of_engine(
     kind: ErrorKind,
     failure: Option<&str>,
     rows: &[ChildState],
-) -> Problem {
+) -> ApiError {
     match kind {
         ErrorKind::StartFailed => {
             let why = failure.or_else(|| find(rows, path)?.reason.as_deref());
@@ -32,19 +32,19 @@ pub(super) fn of_engine(
         }
         ErrorKind::Held => of_hold(verb, path, rows),
         ErrorKind::Noproc if !path.contains('/') => cannot(verb, path, "the tree is not running"),
-        _ => Problem { hint: hint(kind, path, rows), ..cannot(verb, path, kind.clause()) },
+        _ => ApiError { hint: hint(kind, path, rows), ..cannot(verb, path, kind.clause()) },
     }
 }
 
 /// Reports a job that was started, and whose run has failed.
-pub(super) fn of_failed_run(path: &str, rows: &[ChildState]) -> Problem {
+pub(super) fn of_failed_run(path: &str, rows: &[ChildState]) -> ApiError {
     let result = find(rows, path).and_then(|row| row.reason.as_deref()).unwrap_or("run failed");
-    Problem::with_code(Code::Failed, format!("{path} was started, but its {result}"))
+    ApiError::with_code(Code::Failed, format!("{path} was started, but its {result}"))
         .hint(format!("woodward logs {path}"))
 }
 
 /// Explains [`ErrorKind::Held`], which stands for any decision that keeps a child down.
-fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
+fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> ApiError {
     // A deploy script's restart must not undo an operator's stop.
     if verb == "restart" && find(rows, path).is_some_and(|row| !is_running(row)) {
         return cannot(verb, path, "it is stopped").hint(format!("woodward start {path}"));
@@ -67,7 +67,7 @@ fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
 
 /// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run,
 /// which would then start at some later time although the request has failed.
-pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<Problem> {
+pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<ApiError> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
     find(rows, parent(path)?).filter(|above| is_running(above))?;
 
@@ -81,7 +81,7 @@ pub(super) fn of_blocked(
     path: &str,
     starts: &[String],
     rows: &[ChildState],
-) -> Option<Problem> {
+) -> Option<ApiError> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Waiting | State::Parked))?;
     let cause = stuck_dependency(row, rows).filter(|cause| cause.state != State::Waiting)?;
 
@@ -89,14 +89,14 @@ pub(super) fn of_blocked(
     (!comes_back).then(|| of_dependency(verb, path, &cause))
 }
 
-fn of_dependency(verb: &str, path: &str, cause: &ChildState) -> Problem {
+fn of_dependency(verb: &str, path: &str, cause: &ChildState) -> ApiError {
     cannot(verb, path, &format!("its dependency {}", describe(cause)))
         .hint(format!("woodward start {}", cause.path))
 }
 
 /// Refuses a command for a tree whose file could not be read at boot. `records` begins with its
 /// root.
-pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Problem> {
+pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<ApiError> {
     let root = records.first()?;
     let cause = root.cause().filter(|cause| matches!(cause, Cause::InvalidConfiguration { .. }))?;
     let why = format!("the tree is not loaded: {cause}");
@@ -104,7 +104,7 @@ pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Prob
 }
 
 /// Returns an error if a hold further up keeps restarts suspended after a release.
-pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<Problem> {
+pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<ApiError> {
     let held = &nearest_held(rows, parent(path)?)?.path;
     Some(
         cannot("release", path, &format!("{held} is still held"))

@@ -18,7 +18,7 @@ use super::copy::Replacements;
 use super::install::{Destination, FileSet, Installation, Stored, cannot_write};
 use super::protocol::Revert;
 use super::revert;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::clock;
 use crate::runtime::changes::store::last_rollback;
 use crate::util::atomic_file;
@@ -66,14 +66,14 @@ struct Newest {
 
 impl Deploy {
     /// Checks and stores the files. Other deploys wait until the returned lock is dropped.
-    pub(crate) fn begin(bundle: &Bundle) -> Result<(Deploy, File), Problem> {
+    pub(crate) fn begin(bundle: &Bundle) -> Result<(Deploy, File), ApiError> {
         let lock = lock(&Destination::find(bundle)?.run)?;
         Deploy::store(Installation::prepare(bundle)?, lock)
     }
 
     /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user
     /// cannot read them.
-    pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, Problem> {
+    pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, ApiError> {
         let Some(destination) =
             Destination::of_running(revert.socket.clone())?.remove(&revert.tree)
         else {
@@ -84,7 +84,7 @@ impl Deploy {
         restored.map(|(installation, _)| Deploy::store(installation, lock)).transpose()
     }
 
-    fn store(installation: Installation, lock: File) -> Result<(Deploy, File), Problem> {
+    fn store(installation: Installation, lock: File) -> Result<(Deploy, File), ApiError> {
         let earlier_rollback = last_rollback(&installation.run, &installation.tree);
         let mut deploy = Deploy { installation, stored: None, earlier_rollback };
         let mut previous = deploy.installation.old.clone();
@@ -106,7 +106,7 @@ impl Deploy {
     }
 
     /// Leaves the files that the next boot should start.
-    pub(crate) fn finish(mut self, outcome: Outcome) -> Result<Finished, Problem> {
+    pub(crate) fn finish(mut self, outcome: Outcome) -> Result<Finished, ApiError> {
         let stored = self.stored.take();
         let Installation { run, file, staged, named, .. } = &self.installation;
         let _lock = lock(run)?;
@@ -157,7 +157,7 @@ impl Deploy {
         (clock::started(newest.bridge.0) == newest.bridge.1).then_some(newest)
     }
 
-    fn record(&self, newest: &Newest) -> Result<(), Problem> {
+    fn record(&self, newest: &Newest) -> Result<(), ApiError> {
         let path = self.record_path();
         let json = serde_json::to_vec(newest).map_err(io::Error::from);
         json.and_then(|json| atomic_file::replace_unsynced(&path, json, atomic_file::PRIVATE))
@@ -175,7 +175,7 @@ fn this_process() -> (i32, u64) {
 }
 
 /// Waits for the lock on the tree files of the daemon whose run state is in `run`.
-fn lock(run: &Path) -> Result<File, Problem> {
+fn lock(run: &Path) -> Result<File, ApiError> {
     let path = run.join("copying.lock");
     // The file is opened only for reading, because root may have created it for a daemon of another
     // user.

@@ -23,7 +23,7 @@ use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
 use super::rename;
 use crate::control::json_lines_response;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::params::KEEP_WAITING;
 use crate::control::places::Host;
 use crate::net::http::DaemonConnection;
@@ -68,7 +68,7 @@ impl Gateway {
         let (first_results, results) = mpsc::channel();
         for (number, (name, link)) in hosts.iter().enumerate() {
             let connecting =
-                Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
+                ApiError::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
             let host = Arc::new(Forwarded {
                 name: name.clone(),
                 mode,
@@ -145,7 +145,7 @@ pub(crate) fn create_directory() -> std::io::Result<PathBuf> {
 struct Forwarded {
     name: String,
     mode: Mode,
-    answer: Mutex<Result<(Link, Survey), Problem>>,
+    answer: Mutex<Result<(Link, Survey), ApiError>>,
 }
 
 impl Forwarded {
@@ -157,7 +157,7 @@ impl Forwarded {
         transport: Transport,
         query: Query,
         stem: PathBuf,
-        first_result: mpsc::Sender<Option<Problem>>,
+        first_result: mpsc::Sender<Option<ApiError>>,
     ) {
         let mut first_result = Some(first_result);
         let mut servers = Vec::new();
@@ -188,7 +188,7 @@ impl Forwarded {
         servers: &mut Vec<JoinHandle<()>>,
         wanted: usize,
         stem: &Path,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ApiError> {
         let path = |number: usize| stem.with_extension(format!("{number}.sock"));
         while servers.len() > wanted
             && let Some(server) = servers.pop()
@@ -198,7 +198,7 @@ impl Forwarded {
         }
         for number in servers.len()..wanted {
             let listener = UnixListener::bind(path(number)).map_err(|error| {
-                Problem::with_code(
+                ApiError::with_code(
                     Code::Failed,
                     format!("cannot listen on {}: {error}", path(number).display()),
                 )
@@ -210,14 +210,14 @@ impl Forwarded {
     }
 
     /// Returns the connection and the socket of the host's daemon with this number.
-    fn daemon(&self, number: usize) -> Result<(Link, PathBuf), Problem> {
+    fn daemon(&self, number: usize) -> Result<(Link, PathBuf), ApiError> {
         let answer = self.answer.locked();
-        let (link, survey) = answer.as_ref().map_err(Problem::clone)?;
+        let (link, survey) = answer.as_ref().map_err(ApiError::clone)?;
         let socket = survey.sockets.get(number).ok_or_else(|| {
             let problem = survey.problem.clone();
             let problem = problem
-                .unwrap_or_else(|| Problem::with_code(Code::NoDaemon, "the daemon has exited"));
-            Problem { error: format!("{}: {}", self.name, problem.error), ..problem }
+                .unwrap_or_else(|| ApiError::with_code(Code::NoDaemon, "the daemon has exited"));
+            ApiError { error: format!("{}: {}", self.name, problem.error), ..problem }
         })?;
         Ok((link.clone(), socket.clone()))
     }
@@ -244,7 +244,7 @@ impl Forwarded {
         &self,
         number: usize,
         request: hyper::http::request::Parts,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, ApiError> {
         let (link, socket) = self.daemon(number)?;
         let failed =
             |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
@@ -299,6 +299,6 @@ async fn proxy(
     request: extract::Request,
 ) -> Response {
     // With this code, clients show the host's services as unknown instead of hiding them.
-    let unknown = |problem| Problem { code: Code::TryAgain.number(), ..problem }.into_response();
+    let unknown = |problem| ApiError { code: Code::TryAgain.number(), ..problem }.into_response();
     host.forward(number, request.into_parts().0).await.unwrap_or_else(unknown)
 }

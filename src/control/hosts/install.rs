@@ -18,7 +18,7 @@ use super::bundle::{Bundle, normalize};
 use super::copy::{Exchanged, Replacements};
 use super::staged;
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::target;
 use crate::plan::{Plan, diff};
 use crate::runtime::recovery::applied::Applied;
@@ -67,17 +67,17 @@ pub(crate) struct Stored {
 impl Installation {
     /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and
     /// environment.
-    pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, Problem> {
+    pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, ApiError> {
         Installation::with_plan(bundle).map(|(installation, _)| installation)
     }
 
-    pub(super) fn with_plan(bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
+    pub(super) fn with_plan(bundle: &Bundle) -> Result<(Installation, Plan), ApiError> {
         Installation::at(Destination::find(bundle)?, bundle)
     }
 
     /// Checks `bundle` as the first tree of a daemon that has yet to start from the directory
     /// `trees`.
-    pub(crate) fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), Problem> {
+    pub(crate) fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), ApiError> {
         let destination = Destination {
             socket: PathBuf::new(),
             run: PathBuf::new(),
@@ -88,7 +88,7 @@ impl Installation {
         Installation::at(destination, bundle)
     }
 
-    fn at(destination: Destination, bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
+    fn at(destination: Destination, bundle: &Bundle) -> Result<(Installation, Plan), ApiError> {
         let Destination { socket, run, trees, applied, file } = destination;
         let staged = stage(bundle, &file, &trees)?;
 
@@ -105,7 +105,7 @@ impl Installation {
             |all| {
                 let errors = all.iter().filter(|one| one.severity == Severity::Error);
                 let details: String = errors.map(|error| format!("\n{error}")).collect();
-                Problem::with_code(
+                ApiError::with_code(
                     Code::Config,
                     format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
                 )
@@ -113,7 +113,7 @@ impl Installation {
         )?;
 
         let cannot = |why: String| {
-            Problem::with_code(
+            ApiError::with_code(
                 Code::Usage,
                 format!("cannot apply {}: {why}", bundle.name.display()),
             )
@@ -185,7 +185,7 @@ impl Installation {
 
     /// Stores the files. The tree file comes last, because it makes a reboot start the new release.
     /// After a failure, nothing has changed.
-    pub(crate) fn store(&self) -> Result<Stored, Problem> {
+    pub(crate) fn store(&self) -> Result<Stored, ApiError> {
         let stored = Stored { named: self.named.carry_out()?, old: self.old.clone() };
         match self.new.write() {
             Ok(()) => Ok(stored),
@@ -208,25 +208,25 @@ impl Installation {
 
 impl Stored {
     /// Brings back the files from before the installation.
-    pub(crate) fn undo(self) -> Result<(), Problem> {
+    pub(crate) fn undo(self) -> Result<(), ApiError> {
         self.old.write().and(self.named.undo())
     }
 }
 
-fn check_writable(path: &Path) -> Result<(), Problem> {
+fn check_writable(path: &Path) -> Result<(), ApiError> {
     let dir = path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(path);
     access(dir, AccessFlags::W_OK).map_err(|error| cannot_write(path, &error.into()))
 }
 
 /// Fails if a new file at `path` would start as a tree at the next boot.
-fn check_no_new_tree(path: &Path, trees: &Path) -> Result<(), Problem> {
+fn check_no_new_tree(path: &Path, trees: &Path) -> Result<(), ApiError> {
     if is_toml(path) && path.parent() == Some(&real_path(trees)) && !path.exists() {
         let error = format!(
             "cannot store {}: woodward would start it as a tree of its own",
             path.display()
         );
         return Err(
-            Problem::with_code(Code::Config, error).hint("move that file into a subdirectory")
+            ApiError::with_code(Code::Config, error).hint("move that file into a subdirectory")
         );
     }
     Ok(())
@@ -247,7 +247,7 @@ impl Destination {
     /// ID.
     pub(super) fn of_running(
         socket: Option<PathBuf>,
-    ) -> Result<BTreeMap<String, Destination>, Problem> {
+    ) -> Result<BTreeMap<String, Destination>, ApiError> {
         let socket = socket.or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let mut all = BTreeMap::new();
@@ -268,7 +268,7 @@ impl Destination {
         Ok(all)
     }
 
-    pub(super) fn find(bundle: &Bundle) -> Result<Destination, Problem> {
+    pub(super) fn find(bundle: &Bundle) -> Result<Destination, ApiError> {
         let socket = bundle.socket.clone().or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let name = bundle.name.display();
@@ -286,7 +286,7 @@ impl Destination {
                     "cannot apply {name}: the daemon's run state in {} is not readable",
                     run.display()
                 );
-                return Err(Problem::with_code(Code::NotPermitted, error)
+                return Err(ApiError::with_code(Code::NotPermitted, error)
                     .hint("log in as the daemon's user or as root"));
             };
 
@@ -313,13 +313,13 @@ impl Destination {
         all.pop().filter(|_| client.endpoints().len() == 1 || bundle.id.is_none()).ok_or_else(|| {
             let error =
                 format!("cannot apply {name}: its tree is not running, and several daemons could take it");
-            Problem::with_code(Code::Usage, error).hint("choose a daemon with --socket")
+            ApiError::with_code(Code::Usage, error).hint("choose a daemon with --socket")
         })
     }
 }
 
 /// Returns a daemon's run state and its `trees` setting.
-fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), Problem> {
+fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), ApiError> {
     let settings = client.call(endpoint, routes::settings())?;
     let path =
         |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
@@ -329,7 +329,7 @@ fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf
 }
 
 /// Returns the files as they should be when the bundle's tree file is stored as `file`.
-fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem> {
+fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, ApiError> {
     let dir = file.parent().unwrap_or(file);
     let mut staged = FileSet::default();
     let mut layers = Vec::new();
@@ -348,7 +348,7 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
             layers.push(path.clone());
         }
         let bytes = Base64::decode_vec(&content.base64).map_err(|error| {
-            Problem::with_code(Code::Failed, format!("cannot decode {}: {error}", name.display()))
+            ApiError::with_code(Code::Failed, format!("cannot decode {}: {error}", name.display()))
         })?;
         staged.0.insert(path, Some((bytes, content.mode)));
     }
@@ -428,12 +428,12 @@ pub(super) fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> 
     }
 }
 
-pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Problem {
+pub(super) fn cannot_write(path: &Path, error: &io::Error) -> ApiError {
     let message = format!("cannot write {}: {}", path.display(), describe_io_error(error));
     match error.kind() {
-        ErrorKind::PermissionDenied => Problem::with_code(Code::NotPermitted, message)
+        ErrorKind::PermissionDenied => ApiError::with_code(Code::NotPermitted, message)
             .hint("log in as a user who may write the tree's files"),
-        _ => Problem::with_code(Code::Failed, message),
+        _ => ApiError::with_code(Code::Failed, message),
     }
 }
 
@@ -445,7 +445,7 @@ impl FileSet {
     }
 
     /// Makes the disk match this set. It tries every file, and returns the first error.
-    pub(super) fn write(&self) -> Result<(), Problem> {
+    pub(super) fn write(&self) -> Result<(), ApiError> {
         let results = self.0.iter().map(|(path, content)| {
             let written = match content {
                 Some((bytes, mode)) => replace(path, bytes, *mode),

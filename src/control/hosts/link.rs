@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::Process;
 use super::mux::Mux;
 use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::clock;
 use crate::record::format::{printable, span};
 use crate::settings::Settings;
@@ -102,7 +102,7 @@ impl Transport {
         host: &str,
         link: Option<Link>,
         query: &Query,
-    ) -> Result<(Link, Survey), Problem> {
+    ) -> Result<(Link, Survey), ApiError> {
         let mut answer = self.survey_once(host, link, query).await;
         let mut slot = None;
         for delay in RETRY_DELAYS {
@@ -123,7 +123,7 @@ impl Transport {
         host: &str,
         link: Option<Link>,
         query: &Query,
-    ) -> Result<(Link, Survey), Problem> {
+    ) -> Result<(Link, Survey), ApiError> {
         let ask = async {
             let link = match link.filter(|link| link.lost.get().is_none()) {
                 Some(link) => link,
@@ -146,16 +146,17 @@ impl Transport {
 
         timeout(self.timeout, ask).await.unwrap_or_else(|_| {
             let why = format!("no answer within {}", span(self.timeout));
-            Err(Problem::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why).hint(
-                format!("check the host with ssh {host} woodward status, or raise --host-timeout"),
-            ))
+            Err(ApiError::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why)
+                .hint(format!(
+                    "check the host with ssh {host} woodward status, or raise --host-timeout"
+                )))
         })
     }
 
-    async fn connect(&self, host: &str) -> Result<Link, Problem> {
+    async fn connect(&self, host: &str) -> Result<Link, ApiError> {
         let (mut ssh, stream) = self.spawn(host).map_err(|error| {
             let why = format!("cannot run {}: {error}", self.ssh[0]);
-            Problem::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why)
+            ApiError::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why)
                 .hint("install an ssh client, or change the setting ssh_command")
         })?;
 
@@ -231,7 +232,7 @@ impl Transport {
     }
 
     /// Explains why the bridge did not start, from the exit code and the last error message of ssh.
-    fn explain(&self, host: &str, code: Option<i32>, message: &str) -> Problem {
+    fn explain(&self, host: &str, code: Option<i32>, message: &str) -> ApiError {
         let (why, hint) = match code {
             Some(126 | 127) => (
                 format!("woodward is not installed there, or is not in the PATH ({message})"),
@@ -253,7 +254,7 @@ impl Transport {
                 (why, format!("check that this works without a prompt: {command} --version"))
             }
         };
-        Problem::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why).hint(hint)
+        ApiError::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why).hint(hint)
     }
 }
 
@@ -338,16 +339,16 @@ impl Link {
     }
 
     /// Returns the problem to report when reading from a channel has failed.
-    pub(crate) fn problem(&self, error: &io::Error) -> Problem {
+    pub(crate) fn problem(&self, error: &io::Error) -> ApiError {
         let host = &self.host;
         match self.lost.get() {
-            Some(why) => Problem::of_connection(
+            Some(why) => ApiError::of_connection(
                 Code::TryAgain,
                 &format!("lost the connection to {host}"),
                 why,
             )
             .hint(format!("woodward status -H {host}")),
-            None => Problem::of_connection(
+            None => ApiError::of_connection(
                 Code::TryAgain,
                 &format!("cannot read the response of {host}"),
                 &error.to_string(),

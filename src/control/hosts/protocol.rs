@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::bundle::Bundle;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::RowCondition;
 use crate::record::analysis::problems::ProblemList;
@@ -111,7 +111,7 @@ pub(crate) struct Command {
 pub(crate) enum Output {
     Stdout(String),
     Stderr(String),
-    Error(Problem),
+    Error(ApiError),
     Exit(u8),
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct Survey {
     pub rows: Vec<Value>,
     /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is
     /// ambiguous.
-    pub problem: Option<Problem>,
+    pub problem: Option<ApiError>,
     /// The nodes of the host's cluster.
     pub members: Vec<String>,
     /// The revisions of each tree, newest first. It is `None` unless they were requested and every
@@ -194,7 +194,7 @@ pub(crate) struct Group {
     /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may
     /// then be out of date.
     #[serde(default)]
-    pub outage: Option<Problem>,
+    pub outage: Option<ApiError>,
     /// Whether the group is running in failsafe mode. The nodes then hear from its owner directly.
     #[serde(default)]
     pub is_in_failsafe_mode: bool,
@@ -220,7 +220,7 @@ pub(crate) struct Match {
     /// Those of `paths` that are external children.
     pub external: Vec<String>,
     /// The error to show if no other host has the path either.
-    pub missing: Option<Problem>,
+    pub missing: Option<ApiError>,
 }
 
 impl Survey {

@@ -15,7 +15,7 @@ use super::install::{
 };
 use super::protocol::Revert;
 use super::staged::Staged;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::plan::Plan;
 use crate::runtime::changes::store::stored_files;
 use crate::tree::named_files::{ChangedPath, Hashing, LeftOut, Recorded};
@@ -28,7 +28,7 @@ use crate::util::values::encoding::{from_path, to_path};
 pub(super) fn restore(
     destination: Destination,
     revert: &Revert,
-) -> Result<Option<(Installation, Option<Plan>)>, Problem> {
+) -> Result<Option<(Installation, Option<Plan>)>, ApiError> {
     let Destination { socket, run, applied, .. } = destination;
     let revisions = stored_files(&run, &revert.tree);
     let Some(target) = revert.to.and_then(|number| revisions.get(&number)) else { return Ok(None) };
@@ -112,7 +112,7 @@ fn kept_files(
     file: &Path,
     target: &Recorded,
     running: &Recorded,
-) -> Result<Option<Vec<Replacement>>, Problem> {
+) -> Result<Option<Vec<Replacement>>, ApiError> {
     let digests = target.digests();
     let left_out = Arc::new(LeftOut::new([target.left_out(), running.left_out()].concat()));
 
@@ -146,7 +146,7 @@ fn kept_files(
 }
 
 /// Returns what a rollback does to the files that the services name.
-pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, Problem> {
+pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
     let restored =
         destination.map(|destination| restore(destination, revert)).transpose()?.flatten();
@@ -174,7 +174,7 @@ impl Retiring {
     }
 
     /// Keeps the next start from reading the file. Returns a message for the operator.
-    pub(crate) fn finish(&self) -> Result<Option<String>, Problem> {
+    pub(crate) fn finish(&self) -> Result<Option<String>, ApiError> {
         let file = self.file.display();
         if !self.is_in_directory || !self.file.exists() {
             let warning = format!(

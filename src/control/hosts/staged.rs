@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::bundle::normalize;
 use super::copy::{Listing, Replacement, Replacements};
 use super::install::{FileSet, real_path};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::tree::Options;
 use crate::tree::named_files::{Hashing, LeftOut};
 use crate::tree::syntax::files::Overlay;
@@ -42,7 +42,7 @@ impl Staged {
     }
 
     /// Returns what must happen to the named paths, once the tree has been read.
-    pub(super) fn replacements(&self) -> Result<Replacements, Problem> {
+    pub(super) fn replacements(&self) -> Result<Replacements, ApiError> {
         Replacements::plan(std::mem::take(&mut *self.replacements.locked()))
     }
 }

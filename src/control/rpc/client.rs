@@ -11,7 +11,7 @@ use base64ct::{Base64, Encoding};
 use serde_json::Value;
 
 use super::{RpcFault, WRONG_PASSWORD, xml};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::import::supervisord::own::expand_home;
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::report::Code;
@@ -106,7 +106,7 @@ pub(crate) fn call(
     address: &Address,
     method: &str,
     arguments: &[Value],
-) -> Result<Result<Value, RpcFault>, Problem> {
+) -> Result<Result<Value, RpcFault>, ApiError> {
     let body = xml::write_call(method, arguments);
     let host = match address {
         Address::Socket(_) => "localhost".to_owned(),
@@ -120,7 +120,7 @@ pub(crate) fn call(
 
     let is_query = method.starts_with("supervisor.get") || method.starts_with("supervisor.read");
     let response = address.exchange(&request, is_query.then_some(TIMEOUT)).map_err(|error| {
-        Problem::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}"))
+        ApiError::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}"))
     })?;
 
     let mut headers = [httparse::EMPTY_HEADER; 128];
@@ -131,8 +131,8 @@ pub(crate) fn call(
     };
 
     xml::read_response(&String::from_utf8_lossy(body)).ok_or_else(|| match head.code {
-        Some(401) => Problem::with_code(Code::NotPermitted, WRONG_PASSWORD),
-        _ => Problem::with_code(
+        Some(401) => ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD),
+        _ => ApiError::with_code(
             Code::Failed,
             format!(
                 "cannot call {method}: the server at {address} was not started as `supervisord`"

@@ -7,7 +7,7 @@ use nix::unistd::{Gid, geteuid};
 use tokio::net::unix::UCred;
 
 use super::{ServerConfig, run_blocking};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::params::Params;
 use crate::control::rpc::WRONG_PASSWORD;
 use crate::os::channels::peer_groups;
@@ -109,7 +109,7 @@ pub(in crate::control) struct Peer {
 
 impl Peer {
     /// Decides the rights of a connection's client. Fails if it has none.
-    pub(super) async fn admit(client: Option<UCred>, access: Access) -> Result<Peer, Problem> {
+    pub(super) async fn admit(client: Option<UCred>, access: Access) -> Result<Peer, ApiError> {
         let (uid, gid) = client.map(|client| (client.uid(), client.gid())).unzip();
         let peer = Peer { uid, gid, name: None, rights: None };
         if peer.is_owner_or_root() {
@@ -127,7 +127,7 @@ impl Peer {
         let peer = run_blocking(look_up).await;
         match peer.rights {
             Some(_) => Ok(peer),
-            None if needs_password => Err(Problem::with_code(Code::NotPermitted, WRONG_PASSWORD)
+            None if needs_password => Err(ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD)
                 .hint("give supervisorctl the username and the password of [unix_http_server]")),
             None => Err(peer.denial("this daemon belongs to another user")),
         }
@@ -147,7 +147,7 @@ impl Peer {
         endpoint: &str,
         params: &Params,
         changes: bool,
-    ) -> Result<Peer, Problem> {
+    ) -> Result<Peer, ApiError> {
         match &self.rights {
             Some(Rights::All) => {}
             Some(Rights::Supervisorctl { tree })
@@ -173,10 +173,10 @@ impl Peer {
         }
     }
 
-    fn denial(&self, why: &str) -> Problem {
+    fn denial(&self, why: &str) -> ApiError {
         let hint = "run the command as the daemon's user, as root, or as a member of the group in the `socket_group` setting";
 
-        Problem::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name()))
+        ApiError::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name()))
             .hint(hint)
     }
 

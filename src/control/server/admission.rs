@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::{Access, Peer, ServerConfig, problem_response, run_blocking};
 use crate::control::bind::Listener;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::rpc;
 use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
@@ -232,7 +232,7 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
 
     let Some(ticket) = CONNECTIONS.take(Holder::Refusals, MAX_REFUSALS) else { return };
     spawn(async move {
-        let problem = Problem::with_code(
+        let problem = ApiError::with_code(
             Code::TryAgain,
             "cannot accept the request: too many connections are open",
         )
@@ -243,7 +243,7 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
 }
 
 /// Answers the client's request with `problem`, and closes the connection.
-async fn refuse(mut stream: UnixStream, problem: &Problem) {
+async fn refuse(mut stream: UnixStream, problem: &ApiError) {
     let body = serde_json::to_string(problem).unwrap_or_default() + "\n";
     let response = format!(
         "HTTP/1.1 {}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",

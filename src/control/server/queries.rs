@@ -10,7 +10,7 @@ use super::response::raw_json;
 use super::{Path, Response, ServerState, State, json};
 use crate::control::api::DaemonApi;
 use crate::control::backend::Backend;
-use crate::control::message::{Daemon, Found, Problem};
+use crate::control::message::{ApiError, Daemon, Found};
 use crate::control::params::Params;
 use crate::control::resolve;
 use crate::record::analysis::condition::Encoding;
@@ -48,13 +48,13 @@ fn choose(asked: &str, rows: &[&str], planned: &[Arc<str>]) -> Found {
 pub(in crate::control) fn resolve_one<H: DaemonApi>(
     daemon: &Backend<H>,
     asked: &str,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     let Found { mut paths, nearest } = candidates(daemon, asked);
     match paths.len() {
         1 => Ok(paths.swap_remove(0)),
         0 => {
             let problem =
-                Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+                ApiError::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
             Err(match nearest {
                 Some(path) => problem.hint(format!("did you mean {path}?")),
                 None => problem.hint("woodward status"),
@@ -62,9 +62,9 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(
         }
         _ => {
             let error = format!("{asked} is ambiguous; it matches: {}", paths.join(", "));
-            Err(Problem {
+            Err(ApiError {
                 paths,
-                ..Problem::with_code(Code::Usage, error).hint("use a longer path")
+                ..ApiError::with_code(Code::Usage, error).hint("use a longer path")
             })
         }
     }
@@ -75,7 +75,7 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(
 pub(in crate::control) fn resolve_recorded<H: DaemonApi>(
     daemon: &Backend<H>,
     asked: &str,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     let problem = match resolve_one(daemon, asked) {
         Err(problem) if problem.paths.is_empty() => problem,
         result => return result,
@@ -94,14 +94,14 @@ pub(in crate::control) fn resolve_recorded<H: DaemonApi>(
 pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(
     daemon: &Backend<H>,
     asked: Option<String>,
-) -> Result<String, Problem> {
+) -> Result<String, ApiError> {
     asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
 }
 
 pub(in crate::control) async fn about<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
@@ -149,7 +149,7 @@ pub(in crate::control) async fn status<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     path: Option<Path<String>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let encoding = if params.flag("compact")? { Encoding::Compact } else { Encoding::Full };
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
@@ -168,7 +168,7 @@ pub(in crate::control) async fn status<H: DaemonApi>(
 pub(in crate::control) async fn find<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.required("path")?;
     params.finish()?;
     Ok(json(StatusCode::OK, &candidates(&server.daemon, &asked)))
@@ -177,7 +177,7 @@ pub(in crate::control) async fn find<H: DaemonApi>(
 pub(in crate::control) async fn settings<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     params.finish()?;
     let masked: Vec<Setting> = server.settings.iter().cloned().map(Setting::masked).collect();
     Ok(json(StatusCode::OK, &masked))
@@ -186,7 +186,7 @@ pub(in crate::control) async fn settings<H: DaemonApi>(
 pub(in crate::control) async fn why<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let asked = params.required("path")?;
     let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
     params.finish()?;

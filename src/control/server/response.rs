@@ -9,7 +9,7 @@ use tokio::task::JoinError;
 use super::Body;
 #[cfg(feature = "full")]
 use super::router::streaming_body;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 #[cfg(not(feature = "full"))]
 use crate::control::small::Body::Stream as streaming_body;
 use crate::util::report::Code;
@@ -55,7 +55,7 @@ pub(crate) fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
 }
 
 /// Returns the response for a request that has failed.
-pub(in crate::control) fn problem_response(problem: &Problem) -> Response {
+pub(in crate::control) fn problem_response(problem: &ApiError) -> Response {
     let status = match problem.code {
         64 if problem.paths.is_empty() => StatusCode::BAD_REQUEST,
         64 => StatusCode::CONFLICT,
@@ -70,7 +70,7 @@ pub(in crate::control) fn problem_response(problem: &Problem) -> Response {
 pub(in crate::control) fn internal_error(error: &JoinError) -> Response {
     tracing::error!(%error, "internal error while handling a request");
     let problem =
-        Problem::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
+        ApiError::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
             .hint("please report this bug, with the daemon's standard error");
     json(StatusCode::INTERNAL_SERVER_ERROR, &problem)
 }

@@ -19,7 +19,7 @@ use super::{
     problem_response, queries,
 };
 use crate::control::api::DaemonApi;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::params::Params;
 use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size,
@@ -120,7 +120,7 @@ async fn authorize(
     params: Params,
     mut request: Request,
     next: Next,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiError> {
     let uri = request.uri().clone();
     let peer = peer.authorize(uri.path(), &params, request.method() != Method::GET).await?;
     request.extensions_mut().insert(ConnectInfo(peer));
@@ -129,21 +129,21 @@ async fn authorize(
     Ok(spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         problem_response(&self)
     }
 }
 
-async fn no_such_route(request: Request) -> Problem {
-    Problem::with_code(Code::Usage, format!("cannot handle {}: no such endpoint", request.uri().path()))
+async fn no_such_route(request: Request) -> ApiError {
+    ApiError::with_code(Code::Usage, format!("cannot handle {}: no such endpoint", request.uri().path()))
         .hint("/v1, /v1/status, /v1/why?path=, /v1/events, /v1/logs, /v1/up, /v1/availability; POST /v1/start?path=")
 }
 
-async fn wrong_method(request: Request) -> Problem {
+async fn wrong_method(request: Request) -> ApiError {
     let error =
         format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
-    Problem::with_code(Code::Usage, error)
+    ApiError::with_code(Code::Usage, error)
         .hint("use GET to query, and POST for start, stop, restart, hold, release, signal, reload")
 }
 

@@ -18,7 +18,7 @@ use super::frame::{self, Frame};
 use super::local_terminal::{RawMode, is_interactive};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
 use crate::control::client::with_requester;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::places::check_listener;
 use crate::os::channels::terminal::WindowSize;
 use crate::os::clock;
@@ -227,7 +227,7 @@ impl Connection {
         path: &str,
         request: &Frame,
         within: Duration,
-    ) -> io::Result<Result<(), Problem>> {
+    ) -> io::Result<Result<(), ApiError>> {
         self.stream.set_read_timeout(Some(within))?;
         let path: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let uri = format!("/v1/{verb}?path={path}");
@@ -358,7 +358,7 @@ impl Client {
                     frame::ERRORS => io::stderr().write_all(&frame.payload),
                     frame::EXIT => return Ok(Ending::Exit(frame.parse().map_err(invalid)?)),
                     frame::PROBLEM => {
-                        return Err(frame.parse::<Problem>().map_err(invalid)?.into());
+                        return Err(frame.parse::<ApiError>().map_err(invalid)?.into());
                     }
                     kind => {
                         match kind {

@@ -3,7 +3,7 @@
 use super::PROTOCOL;
 use super::server::{Action, Session};
 use crate::control::api::DaemonApi;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
 use crate::util::report::Code;
@@ -17,9 +17,9 @@ fn accept<H: DaemonApi>(
     endpoint: &str,
     mut params: Params,
     upgrade: Option<&str>,
-) -> Result<Session, Problem> {
+) -> Result<Session, ApiError> {
     let cannot =
-        |code, why: &str| Problem::with_code(code, format!("cannot handle {endpoint}: {why}"));
+        |code, why: &str| ApiError::with_code(code, format!("cannot handle {endpoint}: {why}"));
     let asked = params.required("path")?;
     let who = peer.requester(&mut params);
     params.finish()?;
@@ -45,7 +45,7 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     axum::extract::ConnectInfo(peer): axum::extract::ConnectInfo<Peer>,
     params: Params,
     mut request: axum::extract::Request,
-) -> Result<axum::response::Response, Problem> {
+) -> Result<axum::response::Response, ApiError> {
     use axum::response::IntoResponse;
     use http::{StatusCode, header};
 
@@ -71,7 +71,7 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     (endpoint, params): (&str, Params),
     mut received: Vec<u8>,
     mut stream: tokio::net::UnixStream,
-) -> Result<(), (Problem, tokio::net::UnixStream)> {
+) -> Result<(), (ApiError, tokio::net::UnixStream)> {
     use tokio::io::AsyncWriteExt;
 
     let end = memchr::memmem::find(&received, b"\r\n\r\n").map_or(received.len(), |at| at + 4);

@@ -80,7 +80,7 @@ pub struct View {
     /// without the store.
     pub pause: Option<Time>,
     /// The heartbeat status of each node, sorted by name.
-    pub seen: Vec<(Name, Sight)>,
+    pub seen: Vec<(Name, HeartbeatStatus)>,
 }
 
 /// Why a node has no lease.
@@ -117,7 +117,7 @@ pub enum Fenced {
 
 /// The heartbeat status of another node, as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sight {
+pub enum HeartbeatStatus {
     /// The node has never joined, or has left cleanly.
     Absent,
     /// The node's heartbeats are arriving.
@@ -133,3 +133,7 @@ pub enum Sight {
     /// Another node has ended this node's term, and it has not rejoined.
     Fenced,
 }
+
+/// The name of [`HeartbeatStatus`] up to version 0.9.
+#[doc(hidden)]
+pub use HeartbeatStatus as Sight;

@@ -17,7 +17,7 @@
 //! A group that an operator has moved stays where it is. A group that is colocated with another
 //! (`with`) waits for that group to move first.
 
-use super::group::{Earned, Failback};
+use super::group::{Failback, FailbackConditions};
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
 use super::place::are_colocated;
@@ -100,7 +100,7 @@ impl Cluster {
 
     fn check_failback(&mut self, i: usize, epoch: Epoch, to: &Name) -> FailbackCheck {
         let now = self.now;
-        let Failback::Earned(earned) = self.config.groups[i].failback.clone() else {
+        let Failback::FailbackConditions(earned) = self.config.groups[i].failback.clone() else {
             return FailbackCheck::Blocked("failback is manual".into(), None);
         };
         let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
@@ -176,7 +176,13 @@ impl Cluster {
 
     /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed
     /// probe is repeated after `steady`.
-    fn check_probe(&mut self, i: usize, epoch: Epoch, to: &Name, earned: &Earned) -> FailbackCheck {
+    fn check_probe(
+        &mut self,
+        i: usize,
+        epoch: Epoch,
+        to: &Name,
+        earned: &FailbackConditions,
+    ) -> FailbackCheck {
         let group = &self.config.groups[i].name;
         let asked =
             self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);

@@ -2,8 +2,8 @@
 
 use super::group::Failback;
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
-use super::register::{Why, Wish};
-use super::{Fencing, Group, Name, Sight, View};
+use super::register::{MoveRequest, Why};
+use super::{Fencing, Group, HeartbeatStatus, Name, View};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ impl View {
             .iter()
             .map(|(node, sight)| {
                 let presence = match sight {
-                    Sight::Absent => Presence::Absent,
-                    Sight::Fresh { .. } => Presence::Alive,
-                    Sight::Silent { .. } => Presence::Silent,
-                    Sight::Fenced => Presence::Fenced,
+                    HeartbeatStatus::Absent => Presence::Absent,
+                    HeartbeatStatus::Fresh { .. } => Presence::Alive,
+                    HeartbeatStatus::Silent { .. } => Presence::Silent,
+                    HeartbeatStatus::Fenced => Presence::Fenced,
                 };
                 (node.clone(), presence)
             })
@@ -95,7 +95,7 @@ impl View {
             }
 
             let to = match placement.place(group, PlacementOptions::default()) {
-                _ if self.register.wish(&group.name).is_some_and(Wish::is_stop) => {
+                _ if self.register.wish(&group.name).is_some_and(MoveRequest::is_stop) => {
                     Err("it is being stopped".into())
                 }
                 _ if self.register.maintenance().is_some() => {

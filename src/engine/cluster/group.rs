@@ -41,13 +41,13 @@ pub enum Failback {
     /// The group stays on its node as long as it can run there.
     Never,
     /// The group returns automatically once these conditions are met.
-    Earned(Earned),
+    FailbackConditions(FailbackConditions),
 }
 
 /// The conditions for an automatic failback. If the group does not come up on the preferred node,
 /// it returns to the previous one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Earned {
+pub struct FailbackConditions {
     /// How long the preferred node's heartbeats must have arrived without a gap longer than half
     /// of its `hold`.
     pub steady: Duration,
@@ -58,6 +58,10 @@ pub struct Earned {
     /// A probe command must first succeed on the preferred node ([`super::Effect::Probe`]).
     pub probe: bool,
 }
+
+/// The name of [`FailbackConditions`] up to version 0.9.
+#[doc(hidden)]
+pub use FailbackConditions as Earned;
 
 /// Whether a group needs its previous owner to be powered off before a takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@
 
 use super::machine::Cluster;
 use super::place::Presence;
-use super::{Effect, Fact, Name, Sight};
+use super::{Effect, Fact, HeartbeatStatus, Name};
 use crate::interface::time::Time;
 use std::time::Duration;
 
@@ -144,13 +144,13 @@ impl Cluster {
     }
 
     /// Returns a node's heartbeat status for display.
-    pub(super) fn heartbeat_status(&self, node: &Name) -> Sight {
+    pub(super) fn heartbeat_status(&self, node: &Name) -> HeartbeatStatus {
         let at = self.peers.get(node).map_or(self.now, |seen| seen.at);
         match self.presence(node) {
-            Presence::Alive | Presence::Doubtful => Sight::Fresh { at },
-            Presence::Silent => Sight::Silent { at },
-            Presence::Fenced => Sight::Fenced,
-            Presence::Absent => Sight::Absent,
+            Presence::Alive | Presence::Doubtful => HeartbeatStatus::Fresh { at },
+            Presence::Silent => HeartbeatStatus::Silent { at },
+            Presence::Fenced => HeartbeatStatus::Fenced,
+            Presence::Absent => HeartbeatStatus::Absent,
         }
     }
 }

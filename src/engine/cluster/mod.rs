@@ -81,7 +81,9 @@ mod watch;
 pub use crate::interface::compat::split_failed_cleanup;
 #[doc(hidden)]
 pub use checks::{Check, DiskReport, Published};
-pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
+#[doc(hidden)]
+pub use config::Sight;
+pub use config::{Absence, Config, Fenced, HeartbeatStatus, Held, Saved, View};
 pub use effect::Effect;
 pub use event::{Answer, Down, Event, Request};
 pub use fact::Fact;

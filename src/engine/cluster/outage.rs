@@ -15,7 +15,7 @@ use super::failsafe::Message;
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
 use super::register::{Owner, Phase, State, Why};
-use super::{Effect, Epoch, Fact, Key, Name, Sight, Value, View};
+use super::{Effect, Epoch, Fact, HeartbeatStatus, Key, Name, Value, View};
 use crate::interface::time::Time;
 use std::collections::BTreeMap;
 
@@ -242,7 +242,7 @@ impl View {
     }
 
     fn mark_alive(&mut self, node: &Name) {
-        let sight = Sight::Fresh { at: self.now };
+        let sight = HeartbeatStatus::Fresh { at: self.now };
         match self.seen.binary_search_by(|(name, _)| name.cmp(node)) {
             Ok(at) => self.seen[at].1 = sight,
             Err(at) => self.seen.insert(at, (node.clone(), sight)),

@@ -57,7 +57,7 @@ pub enum Value {
     /// The value of [`Key::Avoid`].
     Avoid(Avoid),
     /// The value of [`Key::Move`].
-    Move(Wish),
+    Move(MoveRequest),
     /// The value of [`Key::Probe`].
     Probe(Probe),
     /// The value of [`Key::Drained`], and of [`Key::Maintenance`] in plain maintenance mode.
@@ -190,25 +190,29 @@ pub enum Phase {
 
 /// An operator's request to move a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Wish {
+pub struct MoveRequest {
     /// The target node, or `None` for any other node.
     pub to: Option<Name>,
     /// Who made the request, and why.
     pub order: Order,
 }
 
-impl Wish {
+/// The name of [`MoveRequest`] up to version 0.9.
+#[doc(hidden)]
+pub use MoveRequest as Wish;
+
+impl MoveRequest {
     /// The target of a request to stop. It is not a valid node name.
     pub const NO_NODE: &str = "no node";
 
     /// Returns a request to stop the group and keep it stopped.
-    pub fn stop(order: Order) -> Wish {
-        Wish { to: Some(Wish::NO_NODE.into()), order }
+    pub fn stop(order: Order) -> MoveRequest {
+        MoveRequest { to: Some(MoveRequest::NO_NODE.into()), order }
     }
 
     /// Returns whether this is a request to stop the group.
     pub fn is_stop(&self) -> bool {
-        self.to.as_deref() == Some(Wish::NO_NODE)
+        self.to.as_deref() == Some(MoveRequest::NO_NODE)
     }
 }
 
@@ -388,7 +392,7 @@ impl Register {
     }
 
     /// Returns the pending request to move a group.
-    pub fn wish(&self, group: &Name) -> Option<&Wish> {
+    pub fn wish(&self, group: &Name) -> Option<&MoveRequest> {
         match self.get(&Key::Move(group.clone()))? {
             Value::Move(request) => Some(request),
             _ => None,

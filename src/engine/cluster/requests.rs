@@ -8,7 +8,7 @@ use super::cleanup::node_of_record;
 use super::machine::Cluster;
 use super::owners::TransactionDraft;
 use super::place::{Obstacle, Presence};
-use super::register::{Off, Order, Owner, Pause, Why, Wish};
+use super::register::{MoveRequest, Off, Order, Owner, Pause, Why};
 use super::transactions::Purpose;
 use super::{Condition, Effect, Key, Name, Request, Transaction, Value, Write};
 use crate::interface::event::ReqId;
@@ -151,7 +151,7 @@ impl Cluster {
         }
 
         let mut transaction =
-            put_transaction(Key::Move(group.clone()), Value::Move(Wish { to, order }));
+            put_transaction(Key::Move(group.clone()), Value::Move(MoveRequest { to, order }));
         transaction.conditions.push(Condition::At(Key::Owner(group), epoch.0));
         Ok(transaction)
     }

@@ -1,7 +1,7 @@
 //! Stops a group on all nodes at an operator's request.
 //!
 //! Only the owner can know that a group is down, so the request is stored in `group/G/move` as a
-//! move to no node ([`Wish::stop`]). The owner stops the group and releases it as [`Why::Stopped`].
+//! move to no node ([`MoveRequest::stop`]). The owner stops the group and releases it as [`Why::Stopped`].
 //! If the owner dies first, the node that takes over does that, after fencing if the group needs
 //! it.
 //!
@@ -9,7 +9,7 @@
 //! target among the group's nodes, so it drops the request and the group keeps running where it is.
 
 use super::machine::Cluster;
-use super::register::{Order, Owner, Why, Wish};
+use super::register::{MoveRequest, Order, Owner, Why};
 use super::{Condition, Key, Name, Transaction, Value, Write};
 
 impl Cluster {
@@ -26,7 +26,7 @@ impl Cluster {
         let conditions = vec![Condition::At(key.clone(), self.register.revision_of(&key))];
         let write = match self.register.owner(&group).map(|(_, owner)| owner) {
             Some(Owner { node: Some(_), .. }) => {
-                Write::Put(Key::Move(group), Value::Move(Wish::stop(order)))
+                Write::Put(Key::Move(group), Value::Move(MoveRequest::stop(order)))
             }
             Some(Owner { why: Why::Stopped(_), .. }) => return Transaction::default(),
             before => {

@@ -43,12 +43,12 @@ pub struct Found {
     /// For a pool instance that was not saved, this is the instance's own key.
     pub key: Option<Key>,
     /// The current state of the process.
-    pub fate: Fate,
+    pub fate: FoundState,
 }
 
 /// The state in which a process was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum FoundState {
     /// The process is running and has been ready, as far as the embedder knows. The saved state
     /// takes precedence.
     Ready,
@@ -59,6 +59,10 @@ pub enum Fate {
     /// The process exited while no engine was running.
     Ended(Exit),
 }
+
+/// The name of [`FoundState`] up to version 0.9.
+#[doc(hidden)]
+pub use FoundState as Fate;
 
 /// Everything that a new engine needs to continue, as plain values.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -335,7 +339,7 @@ impl Engine {
             self.set_expected_trials();
             self.restore_tree(root, &mut memory);
             self.order_adopted_tree(root);
-            left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
+            left.extend(memory.left().filter(|found| !matches!(found.fate, FoundState::Ended(_))));
             left
         })
     }
@@ -393,7 +397,7 @@ impl Engine {
                 memory.found.insert(id, found);
                 None
             }
-            _ => (!matches!(found.fate, Fate::Ended(_))).then_some(found),
+            _ => (!matches!(found.fate, FoundState::Ended(_))).then_some(found),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::records::node::{FOREST_NODE, Msg, Node, NodeIndex, Phase};
 use crate::records::paths::PathTable;
 use crate::records::plan::SupervisorSpec;
 use crate::records::timers::Alarm;
-use crate::recovery::adopt::{Fate, Found, SavedChild, SavedPath, SavedState};
+use crate::recovery::adopt::{Found, FoundState, SavedChild, SavedPath, SavedState};
 use crate::{Effect, Engine};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -223,7 +223,7 @@ impl Engine {
         match (state, fate) {
             (
                 Some(state @ (ChildStatus::Stopping { .. } | ChildStatus::Up { ready: true })),
-                Fate::Ended(exit),
+                FoundState::Ended(exit),
             ) => {
                 self.restore_state(child_index, state);
                 ends.push((child_index, exit));
@@ -259,26 +259,26 @@ impl Engine {
                     );
                 }
             }
-            (Some(_), Fate::Ended(exit)) => {
+            (Some(_), FoundState::Ended(exit)) => {
                 self.restore_state(child_index, ChildStatus::Up { ready: false });
                 ends.push((child_index, exit));
             }
-            (None, Fate::Ended(exit)) => {
+            (None, FoundState::Ended(exit)) => {
                 self.set_state(child_index, ChildStatus::Starting);
                 self.mark_ready(child_index);
                 ends.push((child_index, exit));
             }
-            (_, Fate::Starting) => {
+            (_, FoundState::Starting) => {
                 self.restore_state(child_index, ChildStatus::Starting);
                 self.set_start_timeout(child_index);
             }
-            (_, Fate::Ready)
+            (_, FoundState::Ready)
                 if !self.child[child_index].worker().is_some_and(|worker| worker.oneshot) =>
             {
                 self.set_state(child_index, ChildStatus::Starting);
                 self.mark_ready(child_index);
             }
-            (state, Fate::Ready | Fate::Started) => {
+            (state, FoundState::Ready | FoundState::Started) => {
                 let first = state != Some(ChildStatus::Up { ready: false });
                 let since = self.child[child_index].history.since;
 

@@ -30,7 +30,7 @@ impl Record {
             source.reader.locked().seal();
             self.0.logger.poll(source.token);
         }
-        self.keep();
+        self.flush_events();
         self.settled().await;
 
         let totals = &self.0.deliveries;
@@ -89,7 +89,7 @@ impl Record {
         let text = format!("{loss} did not accept them within {waited} (the setting flush_within)");
 
         self.note("", 0, EventKind::OutputLost.name(), text);
-        self.keep();
+        self.flush_events();
         let _ = timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;
     }
 }

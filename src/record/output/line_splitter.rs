@@ -454,7 +454,7 @@ impl LineSplitter {
         }
         self.source.notify_waiters(self.origin.generation, &self.unfinished);
         let mut ring = self.source.ring.locked();
-        ring.set_read_time(clock::lasting());
+        ring.set_read_time(clock::boottime());
         ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
     }
 
@@ -625,7 +625,7 @@ impl LineSplitter {
         self.seconds.note(seq, at);
         {
             let mut ring = self.source.ring.locked();
-            ring.set_read_time(clock::lasting());
+            ring.set_read_time(clock::boottime());
             let worth = ring.fitting_tail(&batch.bytes);
             let skipped = lines - memchr::memchr_iter(b'\n', worth).count() as u64;
             split_lines(worth, seq + skipped, true, &mut |seq, text| {

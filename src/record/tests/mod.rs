@@ -95,7 +95,7 @@ async fn settled(record: &Record) {
 
 /// Like [`Record::close`], but with a longer timeout.
 async fn closed(record: &Record) {
-    record.keep();
+    record.flush_events();
     settled(record).await;
     assert!(
         tokio::time::timeout(crate::wait::timeout(), record.0.sinks.flushed()).await.is_ok(),
@@ -319,7 +319,7 @@ async fn events_stay_in_memory_if_the_history_is_unwritable() {
     };
     let record = Record::open(places, None).expect("a record");
     record.fact(FactLine::note(0, 1, "t/a", 1, "ended", "ended: exit 1".to_owned()));
-    record.keep();
+    record.flush_events();
     closed(&record).await;
     let mut kinds: Vec<_> = record.facts("").iter().map(|fact| fact.kind.clone()).collect();
     // The failure may be reported before or after the other event, depending on when the disk is
@@ -356,7 +356,7 @@ async fn events_are_numbered_broadcast_and_written_to_the_history() {
     let mut followed = bed.record.follow_facts();
     for n in 0..3 {
         bed.record.fact(FactLine::note(n, n, "t/a", n, "test", format!("fact {n}")));
-        bed.record.keep();
+        bed.record.flush_events();
     }
     let seqs: Vec<u64> = bed.record.facts("").iter().map(|fact| fact.seq).collect();
     assert_eq!(seqs, [1, 2, 3, 4]);
@@ -518,7 +518,7 @@ async fn a_hung_disk_does_not_delay_other_disks() {
     write(&hangs, "one\n");
     write(&lives, "two\n");
     record.fact(FactLine::note(1, 1, "t/lives", 1, "ended", "ended: exit 1".to_owned()));
-    record.keep();
+    record.flush_events();
 
     let there =
         |path: &Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
@@ -543,7 +543,7 @@ async fn the_next_daemon_inherits_events_and_continues_their_numbers() {
     for history in [true, false] {
         let first = open_record(dir.path(), history);
         first.fact(FactLine::note(5, 0x7f3a, "t/a", 1, "ended", "ended: exit 1".to_owned()));
-        first.keep();
+        first.flush_events();
         let last = first.last_incident();
         let seq = first.facts("").last().expect("a fact").seq;
         // Skip `close`, as if the daemon had been killed.
@@ -563,7 +563,7 @@ async fn the_next_daemon_adds_missing_events_to_the_history_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = open_record(dir.path(), false);
     first.fact(FactLine::note(5, 1, "t/a", 1, "ended", "ended: exit 1".to_owned()));
-    first.keep();
+    first.flush_events();
     drop(first);
     for _ in 0..2 {
         let next = open_record(dir.path(), true);
@@ -617,7 +617,7 @@ async fn the_journal_gets_lines_and_events_with_woodward_fields() {
 
     let text = "ended: SIGKILL, not sent by woodward".to_owned();
     bed.record.fact(FactLine::note(0, 0x7f3a, "t/a", 3, "ended", text).with("exit", "SIGKILL"));
-    bed.record.keep();
+    bed.record.flush_events();
     let mut buffer = [0; 4096];
     let n = journal.recv(&mut buffer).expect("a record");
     let fact = String::from_utf8_lossy(&buffer[..n]);
@@ -644,7 +644,7 @@ async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
     let journal = journal.expect("a socket");
     let text = "x".repeat(1 << 20);
     bed.record.fact(FactLine::note(0, 0, "t/a", 0, "big", text));
-    bed.record.keep();
+    bed.record.flush_events();
     let mut space = nix::cmsg_space!([i32; 1]);
     let mut buffer = [0; 4096];
     let file = loop {

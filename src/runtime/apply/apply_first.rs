@@ -320,7 +320,7 @@ impl Applier<'_> {
                 .wanted_by(who)
                 .with_part(marks);
             self.runtime.record().fact(fact.clone());
-            self.runtime.record().keep();
+            self.runtime.record().flush_events();
             self.progress.notify(
                 id,
                 Update::Event(

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::machine::{Machine, Revision, RevisionLedger, Stage};
 use super::store::Snapshot;
-use super::{Changes, Listed, Revisions, notice};
+use super::{Changes, RevisionEntry, Revisions, notice};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::runtime::plans::set;
@@ -270,7 +270,11 @@ impl Changes {
     }
 
     /// Like [`Revisions::list`], with an up-to-date notice about a failed release.
-    pub(crate) async fn list_revisions(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
+    pub(crate) async fn list_revisions(
+        &self,
+        tree: &str,
+        number: Option<u64>,
+    ) -> Vec<RevisionEntry> {
         let is_known = || self.revisions.failed_releases.locked().contains_key(tree);
         if is_known() {
             self.failed_release(tree, TIMEOUT).await;
@@ -347,7 +351,7 @@ impl Changes {
         let is_new = earlier.is_none() && found.is_some();
         if let Some(release) = found.as_ref().filter(|_| is_new) {
             self.runtime.record.fact(notice(tree, release.cause.clone()));
-            self.runtime.record.keep();
+            self.runtime.record.flush_events();
         }
         (found, is_new)
     }

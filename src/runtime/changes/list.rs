@@ -27,7 +27,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A revision, as `GET /v1/revisions` returns it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Listed {
+pub(crate) struct RevisionEntry {
     pub tree: String,
     pub number: u64,
     /// A digest of the files and variables. It is empty if the files were invalid.
@@ -79,7 +79,7 @@ pub(crate) struct Difference {
     pub to: Option<String>,
 }
 
-fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
+fn describe(machine: &Machine, tree: &str, revision: &Revision) -> RevisionEntry {
     let Revision { number, configuration, origin, fault, .. } = revision.clone();
     let target = machine.ledgers.get(tree).and_then(|ledger| {
         let current = ledger.current()?;
@@ -88,7 +88,7 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
             .filter(|target| !target.is_same(current) || current.stage == Stage::Failed)
     });
 
-    Listed {
+    RevisionEntry {
         tree: tree.to_owned(),
         number,
         digest: digest_of(&configuration.identity).to_owned(),
@@ -161,7 +161,7 @@ pub(crate) fn stored_revisions(
     state: &Path,
     only: Option<&str>,
     number: Option<u64>,
-) -> Vec<Listed> {
+) -> Vec<RevisionEntry> {
     let store = Store::for_reading(None, Some(state.to_owned()));
     let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());
     let mut directories = input::list(&revisions_directory(state, "")).unwrap_or_default();
@@ -206,7 +206,7 @@ impl Revisions {
         runtime: &Handle,
         tree: &str,
         number: Option<u64>,
-    ) -> Vec<Listed> {
+    ) -> Vec<RevisionEntry> {
         // An outcome that is already visible in the status is usually being stored.
         drop(tokio::time::timeout(STORE_TIMEOUT, self.lock()).await);
         let machine = self.stored();

@@ -51,7 +51,7 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn;
 pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
-pub(crate) use list::{Listed, stored_revisions};
+pub(crate) use list::{RevisionEntry, stored_revisions};
 use machine::{
     Cause, Change, ChangeFault, Configuration, Effect, Event, Machine, Order, Origin, Phase, Role,
     Subject, Undo,
@@ -292,7 +292,7 @@ impl Changes {
                 );
                 let way_back = Notice { rollback_to: Some(number), ..Notice::default() };
                 self.runtime.record().fact(notice(tree, text).with_part(way_back));
-                self.runtime.record().keep();
+                self.runtime.record().flush_events();
             }
         }
 
@@ -401,7 +401,7 @@ impl Changes {
         report::events(&before, &machine)
             .into_iter()
             .for_each(|event| self.runtime.record.fact(event));
-        self.runtime.record.keep();
+        self.runtime.record.flush_events();
         self.revisions.publish(&machine);
         self.runtime.review_saved();
         self.progress.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));

@@ -21,7 +21,7 @@ use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan, instantiate, outline};
 use crate::record::format::is_within;
-use crate::runtime::hosts::groups::Happening;
+use crate::runtime::hosts::groups::GroupEvent;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::plans::table::KeyedPlan;
 use crate::runtime::recovery::applied::Source;
@@ -241,7 +241,7 @@ impl Dispatcher {
         self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
         self.replan_live(&id);
         if self.is_group(&id) {
-            self.groups.report(&id, 0, Happening::Replanned);
+            self.groups.report(&id, 0, GroupEvent::Replanned);
         }
 
         let (answer, done) = oneshot::channel();

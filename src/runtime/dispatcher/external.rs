@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use woodward_engine::Input as EngineInput;
-use woodward_engine::adopt::{Fate, Found, SavedPath, SavedState};
+use woodward_engine::adopt::{Found, FoundState, SavedPath, SavedState};
 use woodward_engine::spec::Strategy;
 use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, Incident, PathId, Time, Verb};
@@ -762,7 +762,7 @@ impl Dispatcher {
             WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
         self.register_worker(worker, key, Incident::default());
         self.resume_worker(saved.generation);
-        let fate = if ready { Fate::Ready } else { Fate::Started };
+        let fate = if ready { FoundState::Ready } else { FoundState::Started };
         Some(Found { path: saved.path.clone(), generation: saved.generation, key: None, fate })
     }
 }

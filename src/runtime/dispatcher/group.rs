@@ -14,7 +14,7 @@ use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::format::{is_within, leaf};
 use crate::runtime::Who;
-use crate::runtime::hosts::groups::Happening;
+use crate::runtime::hosts::groups::GroupEvent;
 
 /// The failover groups that are active on this node, by name.
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl Dispatcher {
             return self.groups.report(
                 group,
                 epoch,
-                Happening::Ended { how: TreeEnd::Stopped, by: None, words },
+                GroupEvent::Ended { how: TreeEnd::Stopped, by: None, words },
             );
         };
         if self.groups.take_arrival(group) {
@@ -133,7 +133,7 @@ impl Dispatcher {
         else {
             let how = TreeEnd::Stopped;
             let words = String::new();
-            return self.groups.report(group, epoch, Happening::Ended { how, by: None, words });
+            return self.groups.report(group, epoch, GroupEvent::Ended { how, by: None, words });
         };
         group_run.killing |= kill;
         group_run.is_leaving = true;
@@ -181,7 +181,7 @@ impl Dispatcher {
                 Some((Verb::StopTree, answer))
             }
             (Verb::Start, None) => {
-                self.groups.report(path, 0, Happening::Wanted { by: who.clone() });
+                self.groups.report(path, 0, GroupEvent::Wanted { by: who.clone() });
                 // The client may have disconnected.
                 let _ = answer.send(Reply::Ok);
                 None
@@ -200,17 +200,17 @@ impl Dispatcher {
         let Some(group_run) = self.active.0.get_mut(ChildPath::new(path).tree()) else { return };
         match fact.what {
             What::Ready if ChildPath::new(path).tree() == path => {
-                self.groups.report(path, group_run.epoch, Happening::Ready)
+                self.groups.report(path, group_run.epoch, GroupEvent::Ready)
             }
             What::Restart { .. } => {
                 self.groups.report(
                     ChildPath::new(path).tree(),
                     group_run.epoch,
-                    Happening::Restarted,
+                    GroupEvent::Restarted,
                 );
             }
             What::Stuck => {
-                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Stuck)
+                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, GroupEvent::Stuck)
             }
             What::LimitExceeded { .. }
             | What::StartFailed { .. }
@@ -237,7 +237,7 @@ impl Dispatcher {
         // A failure must not move a group that an operator or the cluster has stopped meanwhile.
         let was_stopped = how == TreeEnd::GaveUp && (is_leaving || by.is_some());
         let how = if was_stopped { TreeEnd::Stopped } else { how };
-        self.groups.report(tree, epoch, Happening::Ended { how, by, words });
+        self.groups.report(tree, epoch, GroupEvent::Ended { how, by, words });
         true
     }
 
@@ -247,7 +247,7 @@ impl Dispatcher {
         for (group, group_run) in &self.active.0 {
             let root = self.engine.find(group).and_then(|id: PathId| self.engine.row(id));
             match root.map(|row| row.state) {
-                Some(State::Up) => self.groups.report(group, group_run.epoch, Happening::Ready),
+                Some(State::Up) => self.groups.report(group, group_run.epoch, GroupEvent::Ready),
                 _ => continue,
             }
         }

@@ -486,7 +486,7 @@ impl Dispatcher {
         }
         drop(together);
         self.save_passed_steps();
-        self.record.keep();
+        self.record.flush_events();
 
         let now = clock::now();
         let max_age =

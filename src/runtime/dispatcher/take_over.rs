@@ -17,7 +17,7 @@ use std::time::Duration;
 use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
 use woodward_engine::Input as EngineInput;
-use woodward_engine::adopt::{self, Fate, SavedState};
+use woodward_engine::adopt::{self, FoundState, SavedState};
 use woodward_engine::trial::Trial;
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
@@ -199,7 +199,8 @@ impl Dispatcher {
         for path in &saved.paths {
             if let Some(SavedState::Stopping { .. }) = path.child.as_ref().map(|child| child.state)
                 && let Some(live) = self.live.get(&path.generation)
-                && let (Fate::Ready, Some(time)) = (live.worker.fate(), live.worker.child.shutdown)
+                && let (FoundState::Ready, Some(time)) =
+                    (live.worker.fate(), live.worker.child.shutdown)
             {
                 let generation = path.generation;
                 let to = clock::now() + time;
@@ -290,7 +291,7 @@ impl Dispatcher {
                 self.resume_worker(saved.generation);
                 let path = path.to_owned();
                 let generation = saved.generation;
-                mains.push(adopt::Found { path, generation, key: None, fate: Fate::Ready });
+                mains.push(adopt::Found { path, generation, key: None, fate: FoundState::Ready });
             }
         }
         mains
@@ -362,7 +363,7 @@ impl Dispatcher {
             self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
 
-        let mut fate = Fate::Ready;
+        let mut fate = FoundState::Ready;
         if let Some(key) = former.or(planned)
             && let Some(child) = self.make_child(&path, key)
         {
@@ -376,9 +377,9 @@ impl Dispatcher {
             };
             if !is_ready {
                 fate = if adoption.main.is_none() && !child.plan.lazy {
-                    Fate::Starting
+                    FoundState::Starting
                 } else {
-                    Fate::Started
+                    FoundState::Started
                 };
             }
 
@@ -451,7 +452,7 @@ impl Dispatcher {
                     &why,
                     "repeated failures: the daemon exits and a new daemon takes over",
                 );
-                self.record.keep();
+                self.record.flush_events();
                 self.inbox.close();
                 return Err(why.into());
             }

@@ -264,7 +264,7 @@ impl Handle {
             };
             self.record.fact(event(tree, end, format!("not started: {text}")));
         }
-        self.record.keep();
+        self.record.flush_events();
     }
 }
 

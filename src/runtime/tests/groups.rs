@@ -10,7 +10,7 @@ use woodward_engine::{Reply, Verb};
 
 use super::{TestRuntime, Who, is_up, kill};
 use crate::runtime::Handle;
-use crate::runtime::hosts::groups::{Groups, Happening, News, Token};
+use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, Groups, Token};
 
 const GROUP: &str = r#"
 id = "g"
@@ -28,7 +28,7 @@ environment = { OUT = "${OUT}" }
 
 struct Cluster {
     bed: TestRuntime,
-    news: UnboundedReceiver<News>,
+    news: UnboundedReceiver<GroupUpdate>,
     dir: tempfile::TempDir,
 }
 
@@ -47,7 +47,7 @@ impl Cluster {
         self.bed.handle.activate(&Arc::from("g"), Token { epoch, file });
     }
 
-    async fn next_report(&mut self) -> (u64, Happening) {
+    async fn next_report(&mut self) -> (u64, GroupEvent) {
         let news = tokio::time::timeout(Duration::from_secs(60), self.news.recv()).await;
         let news = news.expect("news in time").expect("a running dispatcher");
         assert_eq!(&*news.group, "g");
@@ -61,8 +61,8 @@ impl Cluster {
     }
 }
 
-fn ended(how: TreeEnd, words: &str) -> Happening {
-    Happening::Ended { how, by: None, words: words.to_owned() }
+fn ended(how: TreeEnd, words: &str) -> GroupEvent {
+    GroupEvent::Ended { how, by: None, words: words.to_owned() }
 }
 
 fn is_inactive(handle: &Handle) -> bool {
@@ -75,7 +75,7 @@ async fn an_active_group_runs_and_its_processes_get_the_token() {
     assert!(is_inactive(&cluster.bed.handle), "nothing runs by being in a file");
     for epoch in [7, 9] {
         cluster.activate(epoch);
-        assert_eq!(cluster.next_report().await, (epoch, Happening::Ready));
+        assert_eq!(cluster.next_report().await, (epoch, GroupEvent::Ready));
         let out = cluster.dir.path().join("out");
         let output = |out: &Path| std::fs::read_to_string(out).unwrap_or_default();
         let wanted = format!("hook {epoch} g/a\n{epoch} {epoch} g h1\n");
@@ -95,9 +95,9 @@ async fn an_active_group_runs_and_its_processes_get_the_token() {
 async fn a_group_that_gives_up_reports_why_and_the_daemon_stays() {
     let mut cluster = Cluster::start(GROUP).await;
     cluster.activate(7);
-    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, GroupEvent::Ready));
     kill(cluster.pid().await);
-    assert_eq!(cluster.next_report().await, (7, Happening::Restarted));
+    assert_eq!(cluster.next_report().await, (7, GroupEvent::Restarted));
     let again = |handle: &Handle| {
         handle.view().row("g/a").is_some_and(|row| row.restarts == 1) && is_up(handle)
     };
@@ -106,7 +106,7 @@ async fn a_group_that_gives_up_reports_why_and_the_daemon_stays() {
     let words = "a: killed by SIGKILL, 2 times in 1m";
     assert_eq!(cluster.next_report().await, (7, ended(TreeEnd::Failover, words)));
     cluster.activate(8);
-    assert_eq!(cluster.next_report().await, (8, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (8, GroupEvent::Ready));
     cluster.bed.handle.shut_down(Who::default());
     assert_eq!(cluster.next_report().await, (8, ended(TreeEnd::Stopped, "")));
     assert_eq!(cluster.bed.stop().await, []);
@@ -116,7 +116,7 @@ async fn a_group_that_gives_up_reports_why_and_the_daemon_stays() {
 async fn a_service_killed_by_lease_expiry_is_not_restarted() {
     let mut cluster = Cluster::start(GROUP).await;
     cluster.activate(7);
-    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, GroupEvent::Ready));
     // The keeper reports the expiry before it reports the exits that it causes.
     let pid = cluster.pid().await;
     cluster.bed.handle.term_over();
@@ -139,13 +139,14 @@ async fn manual_stops_and_starts_of_a_group_are_reported_to_the_cluster() {
     };
     assert_eq!(ask(stop(), &cluster.bed.handle).await, Reply::Error(ErrorKind::Noproc));
     cluster.activate(7);
-    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, GroupEvent::Ready));
     assert_eq!(ask(stop(), &cluster.bed.handle).await, Reply::Ok);
-    let by_hand = Happening::Ended { how: TreeEnd::Stopped, by: Some(ana()), words: String::new() };
+    let by_hand =
+        GroupEvent::Ended { how: TreeEnd::Stopped, by: Some(ana()), words: String::new() };
     assert_eq!(cluster.next_report().await, (7, by_hand));
     assert_eq!(ask(Verb::Start, &cluster.bed.handle).await, Reply::Ok);
-    assert_eq!(cluster.next_report().await, (0, Happening::Wanted { by: ana() }));
+    assert_eq!(cluster.next_report().await, (0, GroupEvent::Wanted { by: ana() }));
     cluster.activate(8);
-    assert_eq!(cluster.next_report().await, (8, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (8, GroupEvent::Ready));
     cluster.bed.stop().await;
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::impact::{CrashImpact, Impact};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
 use crate::record::analysis::why::Why;
@@ -248,7 +248,7 @@ impl ChaosRun<'_> {
         }
     }
 
-    fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), Problem> {
+    fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), ApiError> {
         let processes = self.client.call(self.endpoint, routes::chaos_processes())?;
         let rows = self.client.call(self.endpoint, routes::rows(&self.tree))?;
         let mut facts = self

@@ -312,7 +312,7 @@ impl RunArguments {
             let Some(value) = value else { continue };
             match name.as_str() {
                 "--tmpfs" => {
-                    drop(mounted.insert(normalize(value.split(':').next().unwrap_or_default())))
+                    mounted.insert(normalize(value.split(':').next().unwrap_or_default()));
                 }
                 "--volume" => {
                     let mut parts = value.split(':');

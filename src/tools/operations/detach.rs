@@ -16,7 +16,7 @@ use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
 use super::wait::{Timeout, WaitMonitor};
 use crate::control::client::{Client, routes};
-use crate::control::cluster::sheet::{Away, Sheet};
+use crate::control::cluster::status::{Away, ClusterStatus};
 use crate::control::message::Up;
 use crate::control::places::Places;
 use crate::control::target::Target;
@@ -246,14 +246,15 @@ fn describe_standby(target: &Target) -> Option<String> {
     let client = target.client().ok()?;
     let endpoint = client.endpoints().first()?;
     // A node without etcd cannot join, but hears from the owner of a failsafe group.
-    let is_settled = |sheet: &Sheet| sheet.term.is_some() || sheet.absence == Some(Away::NoStore);
-    let sheet = client.call(endpoint, routes::cluster_sheet()).ok().filter(is_settled)?;
+    let is_settled =
+        |status: &ClusterStatus| status.term.is_some() || status.absence == Some(Away::NoStore);
+    let status = client.call(endpoint, routes::cluster_sheet()).ok().filter(is_settled)?;
     let Up { missing, .. } = client.call(endpoint, routes::up("")).ok()?;
     let mut places = std::collections::BTreeSet::new();
     for path in &missing {
         let part =
-            sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;
-        let node = part.node.as_ref().filter(|node| **node != sheet.node)?;
+            status.groups.iter().find(|part| is_within(path, &part.group) && status.is_up(part))?;
+        let node = part.node.as_ref().filter(|node| **node != status.node)?;
         places.insert(format!("{} runs on {node}", part.group));
     }
     let places: Vec<String> = places.into_iter().collect();

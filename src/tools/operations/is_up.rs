@@ -9,7 +9,7 @@ use woodward_engine::Time;
 use super::verdicts::{self, CHECK_INTERVAL, Terms, Waited};
 use super::wait::WaitMonitor;
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{Problem, Up};
+use crate::control::message::{ApiError, Up};
 use crate::control::offline::{self, LastKnown};
 use crate::control::resolve::listed;
 use crate::control::target::{self, Target};
@@ -37,7 +37,7 @@ pub(crate) struct UpCheck {
     /// The ids of the running trees.
     trees: Vec<String>,
     /// The failure of a service that keeps exiting, and happens to be up at this moment.
-    unstable: Option<Problem>,
+    unstable: Option<ApiError>,
     /// Replaces the usual hint, which needs a daemon.
     hint: Option<String>,
 }
@@ -166,7 +166,7 @@ impl Progress {
 /// Returns the trees that gave up or lost their woodward since this host booted, and are not among
 /// `running`.
 fn failed_since_boot(target: &Target, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
-    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let booted = clock::wall().saturating_sub(clock::boottime().0);
     let mut trees =
         offline::not_running(&target::last_host(), state, target.has_explicit_socket(), running);
     let has_observed_end = |last: &LastKnown| last.end_event().is_some() || last.has_run_state;
@@ -200,7 +200,7 @@ pub(crate) fn gave_up_failure(
 }
 
 /// Returns the daemon and the full path for each of `paths`, or every daemon with an empty path.
-fn locate<'c>(client: &'c Client, paths: &[&str]) -> Result<Vec<(&'c Endpoint, String)>, Problem> {
+fn locate<'c>(client: &'c Client, paths: &[&str]) -> Result<Vec<(&'c Endpoint, String)>, ApiError> {
     if paths.is_empty() {
         return Ok(client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect());
     }
@@ -242,7 +242,7 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
 
 /// Returns the error of a `silent` daemon if everything else is up, because the result is then
 /// unknown. If something is already known to be down, that is the result.
-fn fail_if_unknown(found: UpCheck, silent: Option<&Problem>) -> Result<UpCheck, Failure> {
+fn fail_if_unknown(found: UpCheck, silent: Option<&ApiError>) -> Result<UpCheck, Failure> {
     match silent {
         Some(silent) if found.up.up => Err(silent.clone().into()),
         _ => Ok(found),
@@ -284,7 +284,7 @@ impl UpCheck {
     }
 
     /// Adds a failed verdict, unless the status shows a failure anyway.
-    pub(crate) fn with_failure(self, path: String, problem: Problem) -> UpCheck {
+    pub(crate) fn with_failure(self, path: String, problem: ApiError) -> UpCheck {
         if !self.up.up {
             return self;
         }
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn an_unresponsive_daemon_prevents_success() {
-        let silent = Problem::with_code(
+        let silent = ApiError::with_code(
             Code::TryAgain,
             "cannot hear from the daemon at /run/woodward/acs.sock: silent for 10s",
         );

@@ -15,7 +15,7 @@ use super::wait::{attempts, block_on};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
 use crate::control::compat;
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::control::target::invalid_response;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::events::kinds::EventKind;
@@ -59,7 +59,7 @@ pub(crate) fn stream(
     endpoint: &Endpoint,
     mut route: Route<Lines>,
     mut on_step: impl FnMut(&str, Step),
-) -> Result<(), Problem> {
+) -> Result<(), ApiError> {
     let mut own: Option<String> = None;
     let mut empty_responses = 0;
     let mut first_refusal = None;
@@ -116,8 +116,8 @@ pub(super) fn send(
     client: &Client,
     endpoint: &Endpoint,
     route: Route<Lines>,
-    mut line: impl FnMut(&str) -> Result<(), Problem>,
-) -> Result<(), Problem> {
+    mut line: impl FnMut(&str) -> Result<(), ApiError>,
+) -> Result<(), ApiError> {
     if route.may_wait() {
         let id = waits::new_id();
         cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(vec![id.clone()]));

@@ -14,7 +14,7 @@ use nix::unistd::geteuid;
 use super::own_wait;
 use super::wait::{WaitMonitor, attempts};
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
@@ -118,7 +118,7 @@ pub(crate) fn shut_down_with_progress(
         }
         if no_wait {
             // The shutdown has begun, so abort the stream instead of waiting for the rest.
-            return Err(Problem::new(0, ""));
+            return Err(ApiError::new(0, ""));
         }
 
         if let Step::Fact(fact) = &step {
@@ -152,7 +152,7 @@ pub(crate) fn shut_down_with_progress(
     let streamed = match streamed {
         Ok(()) if request.when_idle && !begun => {
             let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
-            Err(Problem::with_code(Code::TryAgain, lost).hint("repeat the command"))
+            Err(ApiError::with_code(Code::TryAgain, lost).hint("repeat the command"))
         }
         streamed => streamed,
     };

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::wait::WaitMonitor;
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::control::target::invalid_response;
 use crate::control::wait;
 use crate::record::analysis::condition::Report;
@@ -36,7 +36,7 @@ pub(crate) struct Terms {
 pub(crate) enum Waited {
     Met,
     /// The child at this path will not come up.
-    Failed(String, Problem),
+    Failed(String, ApiError),
     Interrupted,
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn wait(
     terms: Terms,
     monitor: Option<&WaitMonitor>,
     mut is_over: impl FnMut() -> bool,
-) -> Result<Waited, Problem> {
+) -> Result<Waited, ApiError> {
     let (sender, mut lines) = mpsc::channel(16);
     client.wait(async move {
         for (endpoint, path) in asked {
@@ -59,7 +59,10 @@ pub(crate) fn wait(
     while unanswered > 0 {
         if let Ok(line) = client.wait(async { timeout(CHECK_INTERVAL, lines.recv()).await }) {
             let lost = || {
-                Problem::with_code(Code::TryAgain, "cannot wait: lost the connection to the daemon")
+                ApiError::with_code(
+                    Code::TryAgain,
+                    "cannot wait: lost the connection to the daemon",
+                )
             };
             match serde_json::from_str(&line.ok_or_else(lost)??)
                 .map_err(|error| invalid_response(&error))?
@@ -84,7 +87,7 @@ async fn follow(
     socket: PathBuf,
     path: String,
     terms: Terms,
-    lines: Sender<Result<String, Problem>>,
+    lines: Sender<Result<String, ApiError>>,
 ) {
     let route = routes::wait(&path, terms.retries_within)
         .flag("ready_only", terms.proof == Proof::Readiness);
@@ -103,7 +106,7 @@ async fn follow(
 }
 
 /// Judges the status of an older daemon, which does not show `min_uptime`.
-async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, Problem> {
+async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, ApiError> {
     let mut judge = wait::judge(&path, Uptimes::new(terms.proof, []), terms.retries_within);
     let (path, problem) = loop {
         let now = Moment::now();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::wait_messages::WaitMessages;
 use crate::control::client::{self, Client, routes};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
@@ -306,7 +306,7 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
 }
 
 /// Returns the error to report if the daemon accepts a query and does not answer it.
-fn stays_silent(socket: &Path) -> Option<Problem> {
+fn stays_silent(socket: &Path) -> Option<ApiError> {
     block_on(async {
         let query =
             tokio::time::timeout(MAX_SILENCE, routes::about().call_within(Duration::MAX, socket));

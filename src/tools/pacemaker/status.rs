@@ -11,28 +11,28 @@ use roxmltree::{Document, Node as Element};
 use super::AGENT;
 use super::tools::{self, run_tool};
 use crate::control::cluster::condition::is_stopped;
-use crate::control::cluster::sheet::{
-    Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word,
+use crate::control::cluster::status::{
+    Avoided, Candidate, ClusterStatus, Foretold, Node, Part, Seen, Term, Word,
 };
 use crate::os::clock;
 use crate::util::sort::CollectMap;
 
 /// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does
 /// not respond.
-pub fn query() -> Option<Sheet> {
+pub fn query() -> Option<ClusterStatus> {
     let text = run_tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
     let here = run_tool("crm_node", &["--name"]).unwrap_or_default();
-    let mut sheet =
+    let mut status =
         parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))?;
     if let Ok(constraints) = run_tool("cibadmin", &["--query", "--scope", "constraints"]) {
-        add_bans(&mut sheet.groups, &constraints);
+        add_bans(&mut status.groups, &constraints);
     }
-    for part in sheet.groups.iter_mut().filter(|part| is_stopped(part)) {
+    for part in status.groups.iter_mut().filter(|part| is_stopped(part)) {
         if let Some(note) = tools::stop_note(&part.group, part.epoch) {
             part.why = note;
         }
     }
-    Some(sheet)
+    Some(status)
 }
 
 /// Returns a node that Pacemaker has lost and not fenced yet.
@@ -129,7 +129,7 @@ pub fn parse_status(
     here: &str,
     now: u64,
     tokens: &dyn Fn(&str) -> u64,
-) -> Option<Sheet> {
+) -> Option<ClusterStatus> {
     let document = Document::parse(text).ok()?;
     let root = document.root_element();
     let find = |name: &str| root.descendants().find(|element| element.has_tag_name(name));
@@ -152,7 +152,7 @@ pub fn parse_status(
     let words = attributes(root);
     let groups =
         trees.iter().map(|tree| parse_group(tree, root, &nodes, &words, now, tokens)).collect();
-    Some(Sheet {
+    Some(ClusterStatus {
         engine: Some("pacemaker".to_owned()),
         cluster: "of Pacemaker".to_owned(),
         node: here.to_owned(),
@@ -161,26 +161,26 @@ pub fn parse_status(
         maintenance: maintenance.map(|_| someone()),
         nodes,
         groups,
-        ..Sheet::default()
+        ..ClusterStatus::default()
     })
 }
 
 /// Predicts what would happen to the groups of the `dead` nodes, using Pacemaker's own scheduler.
-pub fn preview(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> {
+pub fn preview(status: &ClusterStatus, dead: &[String]) -> Result<Vec<Foretold>, String> {
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
     let text = run_tool("crm_simulate", &words)?;
-    parse_preview(&text, sheet, dead)
+    parse_preview(&text, status, dead)
         .ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
 }
 
 /// Parses the output of `crm_simulate` into a prediction for each group of the `dead` nodes.
-pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foretold>> {
+pub fn parse_preview(text: &str, status: &ClusterStatus, dead: &[String]) -> Option<Vec<Foretold>> {
     let document = Document::parse(text).ok()?;
     let after =
         document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
     let after = trees(after);
-    let concerned = sheet
+    let concerned = status
         .groups
         .iter()
         .filter(|part| part.node.as_ref().is_some_and(|node| dead.contains(node)));

@@ -5,7 +5,7 @@ use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
 use crate::cluster::survival::Answer;
 use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
-use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
+use crate::control::cluster::status::{self, Away, ClusterStatus, Node, Part, Seen, Word};
 use crate::record::analysis::condition::Condition;
 use crate::util::sort::StableSort;
 use crate::util::values::durations::{compact, tenths};
@@ -18,7 +18,7 @@ const LAST_COLUMN_START: usize = 48;
 
 /// Renders the status page. Every line ends with a newline and fits in 80 columns.
 pub fn page(report: &ClusterReport, style: Style) -> String {
-    let sheet = &report.sheet;
+    let status = &report.status;
     let mut out = header(report, style);
     let heading = |first: &str, second: &str, third: &str, last: &str| {
         let left =
@@ -26,64 +26,64 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         let gap = THIRD_COLUMN_END.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
-    let heartbeat = if sheet.engine.is_some() { "" } else { "last heartbeat" };
+    let heartbeat = if status.engine.is_some() { "" } else { "last heartbeat" };
     out.push_str(&heading("node", "", heartbeat, "groups"));
-    for node in &sheet.nodes {
-        out.push_str(&node_line(sheet, node, style));
+    for node in &status.nodes {
+        out.push_str(&node_line(status, node, style));
     }
-    out.push_str(&faulty_agents(sheet, style));
-    if !sheet.store.is_empty() {
+    out.push_str(&faulty_agents(status, style));
+    if !status.store.is_empty() {
         out.push_str(&heading("etcd", "", "", ""));
-        sheet.store.iter().for_each(|member| out.push_str(&member_line(member, style)));
+        status.store.iter().for_each(|member| out.push_str(&member_line(member, style)));
     }
     out.push_str(&heading("group", "node", "for", "why"));
-    for part in &sheet.groups {
+    for part in &status.groups {
         out.push_str(&group_lines(report, part, style));
     }
-    if sheet.groups.is_empty() {
+    if status.groups.is_empty() {
         out.push_str("no tree has a [failover] table\n");
     }
-    out.push_str(&footer(sheet));
+    out.push_str(&footer(status));
     style.for_locale(&out)
 }
 
 /// Renders the summary, which begins like `cluster woodward on gas01: degraded, 2 of 3 groups up`.
 fn header(report: &ClusterReport, style: Style) -> String {
-    let sheet = &report.sheet;
+    let status = &report.status;
     let is_unwell =
-        |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
-    let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
-    let all = sheet.groups.iter().filter(|part| !is_retired(sheet, part)).count();
+        |part: &Part| status.is_up(part) && report.verdict(part).condition != Condition::Healthy;
+    let up = status.groups.iter().filter(|part| status.is_up(part)).count();
+    let all = status.groups.iter().filter(|part| !is_retired(status, part)).count();
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
 
-    let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
+    let dead = status.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
     let is_at_risk =
         |part| report.survival(part).is_some_and(|(it, _)| it.verdict == Answer::No && !it.planned);
     let (word, colour) = match () {
-        () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
-        () if sheet.term.is_none() => {
-            (no_lease_reason(sheet).unwrap_or("this node has no lease"), Colour::BoldRed)
+        () if status.engine.is_some() && status.term.is_none() => ("no quorum", Colour::BoldRed),
+        () if status.term.is_none() => {
+            (no_lease_reason(status).unwrap_or("this node has no lease"), Colour::BoldRed)
         }
-        () if sheet.pause.is_some() => ("paused", Colour::Cyan),
-        () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
-        () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
+        () if status.pause.is_some() => ("paused", Colour::Cyan),
+        () if status.maintenance.is_some() => ("maintenance", Colour::Cyan),
+        () if up < all || status.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
         () if dead => ("running with nodes down", Colour::Yellow),
-        () if sheet.groups.iter().any(is_at_risk) => ("running without failover", Colour::Yellow),
+        () if status.groups.iter().any(is_at_risk) => ("running without failover", Colour::Yellow),
         () => ("running", Colour::Green),
     };
 
     let mut out = format!(
         "cluster {} on {}: {}, {count}\n",
-        sheet.cluster,
-        sheet.node,
+        status.cluster,
+        status.node,
         style.paint(colour, word)
     );
     let mut say = |text: &str| {
         wrap(text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     };
-    if let Some(word) = &sheet.maintenance {
+    if let Some(word) = &status.maintenance {
         let nothing = "automatic starts, moves and takeovers are suspended";
-        say(&match sheet.pause {
+        say(&match status.pause {
             Some(left) => format!(
                 "failover paused by {} ({} left): services keep running even if etcd is unreachable, and {nothing}",
                 requester(word),
@@ -92,12 +92,12 @@ fn header(report: &ClusterReport, style: Style) -> String {
             None => format!("maintenance by {}: {nothing}", requester(word)),
         });
     }
-    if !sheet.differ.is_empty() {
-        say(&format!("settings differ between nodes: {}", sheet.differ.join(", ")));
+    if !status.differ.is_empty() {
+        say(&format!("settings differ between nodes: {}", status.differ.join(", ")));
     }
 
-    match sheet.term {
-        _ if sheet.engine.is_some() => {
+    match status.term {
+        _ if status.engine.is_some() => {
             out.push_str("Pacemaker decides where groups run; see crm_mon -A for details\n")
         }
         Some(term) => out.push_str(&format!(
@@ -106,7 +106,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
             term.number
         )),
         None => {
-            let text = format!("lease: none; {}", remedy(sheet));
+            let text = format!("lease: none; {}", remedy(status));
             wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
         }
     }
@@ -116,26 +116,26 @@ fn header(report: &ClusterReport, style: Style) -> String {
 
 /// Returns why this node can run no group and what has to happen first. Returns `None` if the node
 /// has a lease or is about to get one, or if the cluster is paused.
-pub(crate) fn outage(sheet: &Sheet) -> Option<(&'static str, String)> {
+pub(crate) fn outage(status: &ClusterStatus) -> Option<(&'static str, String)> {
     match () {
-        () if sheet.term.is_some() || sheet.pause.is_some() => None,
-        () if sheet.engine.is_some() => {
+        () if status.term.is_some() || status.pause.is_some() => None,
+        () if status.engine.is_some() => {
             Some(("no quorum", "see crm_mon -A for details".to_owned()))
         }
-        () => Some((no_lease_reason(sheet)?, remedy(sheet))),
+        () => Some((no_lease_reason(status)?, remedy(status))),
     }
 }
 
 /// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
-fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
+fn no_lease_reason(status: &ClusterStatus) -> Option<&'static str> {
     let faults: Vec<&str> =
-        sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
-    Some(match sheet.absence? {
+        status.store.iter().filter_map(|member| member.fault.as_deref()).collect();
+    Some(match status.absence? {
         Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
         Away::NoStore if faults.iter().any(|fault| is_separate(fault)) => "etcd is not one cluster",
-        Away::NoStore | Away::Joins if is_locked_out(sheet) => "etcd refuses this node",
+        Away::NoStore | Away::Joins if is_locked_out(status) => "etcd refuses this node",
         Away::NoStore | Away::Joins
-            if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() =>
+            if !faults.is_empty() && faults.len() * 2 >= status.store.len() =>
         {
             "no quorum"
         }
@@ -150,31 +150,31 @@ fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
 }
 
 /// Returns whether an etcd member rejects this node's login or permissions.
-fn is_locked_out(sheet: &Sheet) -> bool {
-    sheet.store.iter().filter_map(|member| member.fault.as_deref()).any(is_locked)
+fn is_locked_out(status: &ClusterStatus) -> bool {
+    status.store.iter().filter_map(|member| member.fault.as_deref()).any(is_locked)
 }
 
 /// Returns what has to happen before this node gets a lease.
-fn remedy(sheet: &Sheet) -> String {
+fn remedy(status: &ClusterStatus) -> String {
     let confirm = "if that was done on purpose, run `woodward cluster confirm --etcd` on one node";
-    match sheet.absence {
+    match status.absence {
         Some(Away::StoreOlder) => format!("etcd was restored or emptied; {confirm}"),
         Some(Away::StoreReplaced) => format!("etcd was restored or moved; {confirm}"),
         Some(Away::NameTaken) => {
             format!(
                 "another machine is already running as {}: set a unique `node` on this host",
-                sheet.node
+                status.node
             )
         }
-        Some(Away::NoStore) if sheet.store.iter().filter_map(|it| it.fault.as_deref()).any(is_separate) => {
+        Some(Away::NoStore) if status.store.iter().filter_map(|it| it.fault.as_deref()).any(is_separate) => {
             "stop etcd on all hosts, delete its data directory on each, and start the members together".to_owned()
         }
         Some(Away::Left) => "woodward is being stopped".to_owned(),
-        Some(Away::NoStore | Away::Joins) if is_locked_out(sheet) => {
+        Some(Away::NoStore | Away::Joins) if is_locked_out(status) => {
             "this node joins as soon as etcd accepts its login: fix the user in etcd, or fix the login settings and run `woodward upgrade`"
                 .to_owned()
         }
-        Some(Away::Joins) if sheet.store.iter().all(|member| member.fault.is_none()) => {
+        Some(Away::Joins) if status.store.iter().all(|member| member.fault.is_none()) => {
             "this node joins automatically as soon as its previous lease has expired".to_owned()
         }
         Some(Away::NoStore | Away::Joins) | None => "this node joins as soon as etcd responds".to_owned(),
@@ -182,9 +182,9 @@ fn remedy(sheet: &Sheet) -> String {
 }
 
 /// Renders a warning for each fence agent that failed its last check.
-fn faulty_agents(sheet: &Sheet, style: Style) -> String {
+fn faulty_agents(status: &ClusterStatus, style: Style) -> String {
     let mut out = String::new();
-    for look in &sheet.agents {
+    for look in &status.agents {
         let Some(fault) = &look.fault else { continue };
         let text =
             format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
@@ -200,13 +200,13 @@ fn faulty_agents(sheet: &Sheet, style: Style) -> String {
     out
 }
 
-fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
-    let own = node.name == sheet.node;
+fn node_line(status: &ClusterStatus, node: &Node, style: Style) -> String {
+    let own = node.name == status.node;
     let (mark, colour, state) = match node.state {
         Seen::Alive if node.drained.is_some() => ("-", Colour::Dim, String::new()),
         Seen::Alive => (dot(style), Colour::Green, String::new()),
-        Seen::Silent if sheet.engine.is_some() => ("!", Colour::BoldRed, "unclean".to_owned()),
-        Seen::Absent if sheet.engine.is_some() => ("-", Colour::Dim, "offline".to_owned()),
+        Seen::Silent if status.engine.is_some() => ("!", Colour::BoldRed, "unclean".to_owned()),
+        Seen::Absent if status.engine.is_some() => ("-", Colour::Dim, "offline".to_owned()),
         Seen::Silent => ("!", Colour::BoldRed, "silent".to_owned()),
         Seen::Fenced => {
             let state = match node.power.as_deref() {
@@ -217,7 +217,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
             };
             ("!", Colour::BoldRed, state.to_owned())
         }
-        Seen::Absent if own && sheet.absence == Some(Away::NameTaken) => {
+        Seen::Absent if own && status.absence == Some(Away::NameTaken) => {
             ("!", Colour::BoldRed, "another machine".to_owned())
         }
         Seen::Absent => ("-", Colour::Dim, "absent".to_owned()),
@@ -226,7 +226,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
     let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
     let beat = match (own, node.silent) {
         (true, _) if node.state == Seen::Alive => "here".to_owned(),
-        _ if sheet.engine.is_some() => String::new(),
+        _ if status.engine.is_some() => String::new(),
         (_, Some(ms)) => format!("{} ago", tenths(ms)),
         _ => "-".to_owned(),
     };
@@ -239,7 +239,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
     row(style.paint(colour, mark), [&node.name, &state, &beat, &has.join("; ")])
 }
 
-fn member_line(member: &sheet::Member, style: Style) -> String {
+fn member_line(member: &status::Member, style: Style) -> String {
     let (mark, colour) = match member.fault {
         None => (dot(style), Colour::Green),
         Some(_) => ("!", Colour::BoldRed),
@@ -260,11 +260,11 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
 }
 
 fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
-    let sheet = &report.sheet;
+    let status = &report.status;
     let verdict = report.verdict(part);
     // The reason of a group without a node says already that it is stopped.
     let phase = part.phase.as_deref().filter(|_| part.node.is_some());
-    let trouble = why_not_running(sheet, part);
+    let trouble = why_not_running(status, part);
     let mark = match verdict.condition {
         Condition::Healthy => dot(style),
         Condition::Starting => "~",
@@ -279,7 +279,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         Some(phase) => why.push(phase.to_owned()),
     }
     why.extend(trouble);
-    why.push(if is_retired(sheet, part) {
+    why.push(if is_retired(status, part) {
         "no node has its tree file".to_owned()
     } else {
         without_causes(&part.why, part)
@@ -307,11 +307,11 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
 
     let time = match part.since {
         0 => "-".to_owned(),
-        since => compact(sheet.at.saturating_sub(since)),
+        since => compact(status.at.saturating_sub(since)),
     };
     let node = part.node.as_deref().unwrap_or("-");
     let mut out = row(style.paint(colour, mark), [&part.group, node, &time, &why.join("; ")]);
-    if sheet.is_up(part) && verdict.condition != Condition::Healthy {
+    if status.is_up(part) && verdict.condition != Condition::Healthy {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
@@ -379,9 +379,9 @@ fn without_causes(text: &str, part: &Part) -> String {
 
 /// Returns a clause that explains why a group is not running although it has a node, or `None` if
 /// it is running as far as this node knows.
-pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
+pub fn why_not_running(status: &ClusterStatus, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
-    if sheet.engine.is_some() && sheet.term.is_none() {
+    if status.engine.is_some() && status.term.is_none() {
         return Some("this node has no quorum, so run crm_mon -1 on another node".to_owned());
     }
     if let Some(waits) = &part.waits {
@@ -389,19 +389,19 @@ pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
             "{waits}; power off {name}, then run woodward cluster confirm {name}"
         ));
     }
-    if sheet.engine.is_some() {
+    if status.engine.is_some() {
         return None;
     }
 
-    let node = sheet.node(name)?;
+    let node = status.node(name)?;
     let has_no_etcd =
-        !sheet.store.is_empty() && sheet.store.iter().all(|member| member.fault.is_some());
+        !status.store.is_empty() && status.store.iter().all(|member| member.fault.is_some());
     match node.state {
-        _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
-        Seen::Silent if sheet.term.is_none() || has_no_etcd && sheet.pause.is_none() => {
+        _ if name == status.node && status.term.is_none() => Some(format!("{name} has no lease")),
+        Seen::Silent if status.term.is_none() || has_no_etcd && status.pause.is_none() => {
             Some(format!("this node sees no heartbeats from {name}"))
         }
-        Seen::Silent if sheet.pause.is_some() => {
+        Seen::Silent if status.pause.is_some() => {
             Some(format!("{name} sends no heartbeats but may still be running the group"))
         }
         Seen::Silent | Seen::Fenced => Some("the group's node is dead".to_owned()),
@@ -428,13 +428,13 @@ fn row(mark: String, [first, second, third, last]: [&str; 4]) -> String {
     out
 }
 
-fn footer(sheet: &Sheet) -> String {
+fn footer(status: &ClusterStatus) -> String {
     let mut hints = Vec::new();
-    let groups = || sheet.groups.iter().filter(|part| !is_retired(sheet, part));
-    if let Some(part) = groups().find(|part| !sheet.is_up(part)).or(groups().next()) {
+    let groups = || status.groups.iter().filter(|part| !is_retired(status, part));
+    if let Some(part) = groups().find(|part| !status.is_up(part)).or(groups().next()) {
         hints.push(format!("why: woodward cluster why {}", part.group));
     }
-    if let Some(node) = sheet.nodes.iter().find(|node| !node.groups.is_empty()) {
+    if let Some(node) = status.nodes.iter().find(|node| !node.groups.is_empty()) {
         hints.push(format!("preview a failure: woodward cluster what-if kill {}", node.name));
     }
     if hints.is_empty() { String::new() } else { format!("\n{}\n", hints.join("\n")) }

@@ -1,14 +1,14 @@
 use super::super::tests::samples::{NOW, degraded_cluster, node, part};
 use super::*;
-use crate::control::cluster::sheet::{Probe, Wish};
+use crate::control::cluster::status::{MoveRequest, Probe};
 
 fn assert_fits_width(page: &str) {
     let wide: Vec<&str> = page.lines().filter(|line| width(line) > WIDTH).collect();
     assert!(wide.is_empty(), "{wide:#?}");
 }
 
-fn page(sheet: &Sheet, style: Style) -> String {
-    super::page(&sheet.clone().into(), style)
+fn page(status: &ClusterStatus, style: Style) -> String {
+    super::page(&status.clone().into(), style)
 }
 
 #[test]
@@ -45,29 +45,29 @@ fn status_shows_a_dead_node_and_a_group_that_cannot_run() {
 
 #[test]
 fn a_cause_that_several_nodes_share_is_shown_once() {
-    let mut sheet = degraded_cluster();
-    let part = sheet.groups.last_mut().expect("the group that cannot run");
+    let mut status = degraded_cluster();
+    let part = status.groups.last_mut().expect("the group that cannot run");
     let avoided = part.candidates.iter().find_map(|candidate| candidate.avoided.clone());
     for candidate in &mut part.candidates {
         candidate.avoided = avoided.clone();
     }
 
-    let page = page(&sheet, Style::plain(true));
+    let page = page(&status, Style::plain(true));
     assert_eq!(page.matches("broker:").count(), 1, "{page}");
     assert!(page.contains("will not retry gas01 for 7m or "), "{page}");
 }
 
 #[test]
 fn status_of_a_healthy_cluster() {
-    let mut sheet = degraded_cluster();
-    sheet.nodes = vec![
+    let mut status = degraded_cluster();
+    status.nodes = vec![
         node("gas01", Seen::Alive, Some(220), &["acs"]),
         node("gas02", Seen::Alive, None, &[]),
     ];
-    sheet.store.iter_mut().for_each(|member| member.fault = None);
-    sheet.groups =
+    status.store.iter_mut().for_each(|member| member.fault = None);
+    status.groups =
         vec![part("acs", Some("gas01"), 480, Some("active"), 273_600_000, "it had no owner")];
-    let page = page(&sheet, Style::plain(false));
+    let page = page(&status, Style::plain(false));
     assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: running, 1 of 1 group up
@@ -90,13 +90,15 @@ fn status_of_a_healthy_cluster() {
 
 #[test]
 fn status_shows_move_requests_probes_and_maintenance() {
-    let mut sheet = degraded_cluster();
-    sheet.maintenance = Some(Word { by: "ben".to_owned(), text: None });
-    sheet.term = None;
-    sheet.store.clear();
+    let mut status = degraded_cluster();
+    status.maintenance = Some(Word { by: "ben".to_owned(), text: None });
+    status.term = None;
+    status.store.clear();
     let mut acs = part("acs", Some("gas02"), 512, Some("active"), 4000, "it gave up: web: exit 1");
-    acs.wish =
-        Some(Wish { to: None, by: Word { by: "ana".to_owned(), text: Some("try".to_owned()) } });
+    acs.wish = Some(MoveRequest {
+        to: None,
+        by: Word { by: "ana".to_owned(), text: Some("try".to_owned()) },
+    });
     acs.probe = Some(Probe {
         node: "gas01".to_owned(),
         able: Some(false),
@@ -111,8 +113,8 @@ fn status_shows_move_requests_probes_and_maintenance() {
         "x",
     );
     assert_eq!(NOW - acs.since, 4000);
-    sheet.groups = vec![acs, long];
-    let page = page(&sheet, Style::plain(true));
+    status.groups = vec![acs, long];
+    let page = page(&status, Style::plain(true));
     assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: this node has no lease, 0 of 2 groups up
@@ -140,15 +142,15 @@ fn status_shows_move_requests_probes_and_maintenance() {
 
 #[test]
 fn a_refused_login_is_not_reported_as_lost_quorum() {
-    let mut sheet = degraded_cluster();
-    (sheet.term, sheet.absence) = (None, Some(Away::NoStore));
+    let mut status = degraded_cluster();
+    (status.term, status.absence) = (None, Some(Away::NoStore));
     for fault in [
         "cannot log in as woodward: etcd reports: authentication failed, invalid user ID or password",
         "etcd reports: permission denied (its user needs read and write below /woodward/)",
         "etcd reports: user name is empty",
     ] {
-        sheet.store.iter_mut().for_each(|member| member.fault = Some(fault.to_owned()));
-        let page = page(&sheet, Style::plain(true));
+        status.store.iter_mut().for_each(|member| member.fault = Some(fault.to_owned()));
+        let page = page(&status, Style::plain(true));
         assert_fits_width(&page);
         assert!(page.starts_with("cluster woodward on gas02: etcd refuses this node, "), "{page}");
         assert!(page.contains("this node joins as soon as etcd accepts its login"), "{page}");
@@ -157,8 +159,8 @@ fn a_refused_login_is_not_reported_as_lost_quorum() {
 
 #[test]
 fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
-    let mut sheet = degraded_cluster();
-    sheet.nodes = vec![node("gas02", Seen::Alive, None, &["acs"])];
+    let mut status = degraded_cluster();
+    status.nodes = vec![node("gas02", Seen::Alive, None, &["acs"])];
     let old = part(
         "old",
         None,
@@ -167,9 +169,9 @@ fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
         600_000,
         "no node is able to run it: gas01: is not in the cluster",
     );
-    sheet.groups =
+    status.groups =
         vec![old, part("acs", Some("gas02"), 480, Some("active"), 4000, "it had no owner")];
-    let all_is_well = page(&sheet, Style::plain(true));
+    let all_is_well = page(&status, Style::plain(true));
     assert!(
         all_is_well.starts_with("cluster woodward on gas02: running, 1 of 1 group up"),
         "{all_is_well}"
@@ -180,8 +182,8 @@ fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
     );
     assert!(all_is_well.contains("why: woodward cluster why acs"), "{all_is_well}");
     // The group counts as down again once a node has its tree.
-    sheet.nodes[0].trees.push("old".to_owned());
-    let degraded = page(&sheet, Style::plain(true));
+    status.nodes[0].trees.push("old".to_owned());
+    let degraded = page(&status, Style::plain(true));
     assert!(
         degraded.starts_with("cluster woodward on gas02: degraded, 1 of 2 groups up"),
         "{degraded}"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -33,7 +33,7 @@ pub(crate) struct ProgressPrinter {
     style: Style,
     children: BTreeMap<String, Progress>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
-    outcomes: Vec<Option<Problem>>,
+    outcomes: Vec<Option<ApiError>>,
     /// The result for a failover group that is up on another node, which the local row does not
     /// show.
     remote_state: Option<String>,
@@ -348,7 +348,7 @@ impl ProgressPrinter {
         &self,
         path: &str,
         row: Option<&Row>,
-        problem: Option<&Problem>,
+        problem: Option<&ApiError>,
         now: u64,
     ) -> String {
         if !self.wait && problem.is_none() {

@@ -45,7 +45,7 @@ fn row(path: &str, state: State, pid: Option<i32>) -> Row {
     }
 }
 
-fn outcome(row: Row, problem: Option<Problem>, lines: &[&str]) -> Step {
+fn outcome(row: Row, problem: Option<ApiError>, lines: &[&str]) -> Step {
     let line = |text: &&str| Line {
         seq: 1,
         at: NOW,
@@ -72,7 +72,7 @@ fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Resul
 fn a_failed_start_prints_the_reason_and_last_log_lines() {
     let failed = "start failed: exit 42 before it was ready";
     let problem =
-        Problem::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
+        ApiError::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
     let row =
         Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
     let (text, end) = print_steps(
@@ -180,7 +180,7 @@ fn a_supervisor_gets_no_line() {
 #[test]
 fn a_failed_restart_reports_the_services_that_stay_down_and_a_crash_after_the_start() {
     let stopped = |at, path| with(fact(at, path, "ended", "ended"), "asked", json!(true));
-    let problem = Problem::with_code(Code::Failed, "cannot restart t/a");
+    let problem = ApiError::with_code(Code::Failed, "cannot restart t/a");
     let (text, _) = print_steps(
         "restart",
         "t/a",
@@ -223,7 +223,7 @@ fn losing_the_daemon_is_reported_as_a_failure() {
 #[test]
 fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
     let not_up = |path: &str| {
-        Problem::with_code(Code::Failed, format!("applied, but not up: {path}"))
+        ApiError::with_code(Code::Failed, format!("applied, but not up: {path}"))
             .hint("woodward why it")
     };
     let steps = [

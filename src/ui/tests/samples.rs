@@ -1,7 +1,7 @@
 //! Sample cluster statuses for the rendering tests.
 
-use crate::control::cluster::sheet::{
-    Avoided, Candidate, Member, Node, Part, Seen, Sheet, Term, Word,
+use crate::control::cluster::status::{
+    Avoided, Candidate, ClusterStatus, Member, Node, Part, Seen, Term, Word,
 };
 
 /// 2026-11-21T03:13:20Z.
@@ -53,7 +53,7 @@ pub fn part(
 
 /// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no
 /// node can run integral.
-pub fn degraded_cluster() -> Sheet {
+pub fn degraded_cluster() -> ClusterStatus {
     let candidate = |node: &str, why_not: &[&str]| Candidate {
         node: node.to_owned(),
         why_not: why_not.iter().map(|why| (*why).to_owned()).collect(),
@@ -101,7 +101,7 @@ pub fn degraded_cluster() -> Sheet {
         fault: fault.map(str::to_owned),
     };
 
-    Sheet {
+    ClusterStatus {
         engine: None,
         cluster: "woodward".to_owned(),
         node: "gas02".to_owned(),

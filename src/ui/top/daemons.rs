@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::board::ChildRow;
 use super::{DaemonLocator, REFRESH_INTERVAL};
 use crate::control::client::routes;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::offline::{self, LastKnown};
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
@@ -22,7 +22,7 @@ use crate::util::report::Code;
 use crate::util::task::spawn;
 
 /// A daemon's status and usage, the time of the response in microseconds, and its open problems.
-type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), Problem>;
+type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), ApiError>;
 
 pub struct DaemonPoller<'p> {
     locator: &'p DaemonLocator,
@@ -48,13 +48,13 @@ struct DaemonState {
     /// Its open problems. While it does not answer, that is the problem of each of its trees.
     open_problems: ProblemList,
     /// The error of its last query, if that failed.
-    problem: Option<Problem>,
+    problem: Option<ApiError>,
 }
 
 impl DaemonState {
     /// Notes that a query has failed. The problems of a daemon that has exited come from its
     /// history.
-    fn fail(&mut self, problem: Problem) {
+    fn fail(&mut self, problem: ApiError) {
         if problem.code != Code::TryAgain.number() {
             self.open_problems = ProblemList::default();
         } else if self.problem.is_none() {
@@ -135,7 +135,7 @@ impl<'p> DaemonPoller<'p> {
 
     fn merge_results(&mut self, sockets: &[PathBuf]) -> (Vec<ChildRow>, Option<String>) {
         let daemons = || sockets.iter().filter_map(|socket| self.by_socket.get(socket));
-        let is_silent = |problem: &&Problem| problem.code == Code::TryAgain.number();
+        let is_silent = |problem: &&ApiError| problem.code == Code::TryAgain.number();
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
 
         // Hide the children of a daemon that has exited, but keep those of one that is only

@@ -30,7 +30,7 @@ use self::board::{Action, Board, ChildRow, Mode};
 use self::daemons::DaemonPoller;
 use super::style::Style;
 use crate::control::client::Client;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::record::Line;
@@ -52,7 +52,7 @@ impl DaemonLocator {
         self.socket.clone().map_or_else(|| self.host.sockets(), |socket| vec![socket])
     }
 
-    fn client(&self) -> Result<Client, Problem> {
+    fn client(&self) -> Result<Client, ApiError> {
         Client::find(self.socket.as_deref(), &self.host)
     }
 }

@@ -6,7 +6,7 @@ use super::board::Action;
 use crate::control::actions;
 use crate::control::client::routes::{self, Route};
 use crate::control::impact::Impact;
-use crate::control::message::{Problem, Step};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::record::Line;
 use crate::record::format::{is_within, parent};
@@ -24,7 +24,7 @@ fn get<T: serde::de::DeserializeOwned>(
     place: &DaemonLocator,
     path: &str,
     route: impl Fn(&str) -> Route<T>,
-) -> Result<T, Problem> {
+) -> Result<T, ApiError> {
     let client = place.client()?;
     let (endpoint, path) = client.locate(path)?;
     client.call(endpoint, route(&path))
@@ -50,7 +50,7 @@ pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<Str
 
 /// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers
 /// the action.
-fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem> {
+fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, ApiError> {
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
     let offers = client.wait(actions::fetch(&endpoint.socket, &path))?;
@@ -62,10 +62,10 @@ fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem
     let others = offer.actions.join(", ");
     let message =
         format!("cannot {command} {path}: in its present state, the commands are {others}");
-    Err(Problem::with_code(Code::Failed, message))
+    Err(ApiError::with_code(Code::Failed, message))
 }
 
-fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
+fn command(place: &DaemonLocator, action: &Action) -> Result<String, ApiError> {
     check_offered(place, action)?;
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use super::compat::Shelf;
 use super::keys;
-use super::quoting::{self, Command, Escapes, Problem, Word};
+use super::quoting::{self, Command, Escapes, SyntaxError, Word};
 use super::specifiers::Name;
 use super::text::{self, Assignment};
 use crate::util::diagnostic::{Diagnostic, Severity};
@@ -341,7 +341,7 @@ impl Loaded {
     }
 }
 
-fn environment_problems(value: &str) -> Vec<Problem> {
+fn environment_problems(value: &str) -> Vec<SyntaxError> {
     let (words, mut problems) = quoting::split(value, Escapes::C);
     problems.extend(words.iter().filter_map(|word| quoting::variable(word).err()));
     problems

@@ -19,7 +19,7 @@ pub struct Word {
 
 /// A syntax error in a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct SyntaxError {
     /// The byte range of the error in the value.
     pub range: Range<usize>,
     /// The description of the error.
@@ -27,6 +27,10 @@ pub struct Problem {
     /// Whether systemd ignores the rest of the value or, for a command line, rejects the unit.
     pub fatal: bool,
 }
+
+/// The name of [`SyntaxError`] up to version 0.9.
+#[doc(hidden)]
+pub use SyntaxError as Problem;
 
 /// How backslashes are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +67,7 @@ impl Command {
 }
 
 /// Splits a value into words at whitespace.
-pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
+pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<SyntaxError>) {
     let mut splitter = Splitter { value, at: 0, escapes, problems: Vec::new() };
     let mut words = Vec::new();
     while let Some(word) = splitter.next_word() {
@@ -73,7 +77,7 @@ pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
 }
 
 /// Parses the command lines of one value. A lone `;` separates them.
-pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
+pub fn commands(value: &str) -> (Vec<Command>, Vec<SyntaxError>) {
     let mut splitter = Splitter { value, at: 0, escapes: Escapes::C, problems: Vec::new() };
     let mut commands: Vec<Command> = Vec::new();
     let mut current: Option<Command> = None;
@@ -107,18 +111,19 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
 
     for command in commands.iter().filter(|command| command.argv.is_empty()) {
         let message = "`@` requires a second argument: the name under which the program runs";
-        splitter.problems.push(Problem { range: command.range.clone(), message, fatal: true });
+        splitter.problems.push(SyntaxError { range: command.range.clone(), message, fatal: true });
     }
     (commands, splitter.problems)
 }
 
 /// Parses the first word of a command into its prefixes and its program.
-fn parse_first_word(word: Word, problems: &mut Vec<Problem>) -> Command {
+fn parse_first_word(word: Word, problems: &mut Vec<SyntaxError>) -> Command {
     let program = word.text.trim_start_matches(|c| "-@:+!|".contains(c));
     let prefix = word.text[..word.text.len() - program.len()].to_owned();
     let program = program.to_owned();
     let range = word.range.clone();
-    let mut wrong = |message| problems.push(Problem { range: range.clone(), message, fatal: true });
+    let mut wrong =
+        |message| problems.push(SyntaxError { range: range.clone(), message, fatal: true });
     if program.is_empty() {
         wrong("the prefix is not followed by a program");
     } else if program.ends_with('/') {
@@ -135,8 +140,8 @@ fn parse_first_word(word: Word, problems: &mut Vec<Problem>) -> Command {
 }
 
 /// Splits a `NAME=value` word, or returns why it is not a valid assignment.
-pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
-    let fail = |message| Problem { range: word.range.clone(), message, fatal: false };
+pub fn variable(word: &Word) -> Result<(&str, &str), SyntaxError> {
+    let fail = |message| SyntaxError { range: word.range.clone(), message, fatal: false };
     let (name, value) = word
         .text
         .split_once('=')
@@ -240,7 +245,7 @@ struct Splitter<'v> {
     value: &'v str,
     at: usize,
     escapes: Escapes,
-    problems: Vec<Problem>,
+    problems: Vec<SyntaxError>,
 }
 
 impl Splitter<'_> {
@@ -318,7 +323,7 @@ impl Splitter<'_> {
         } else {
             let range = self.at..self.at + 1 + c.len_utf8();
             let message = "unknown escape sequence: the backslash is kept";
-            self.problems.push(Problem { range: range.clone(), message, fatal: false });
+            self.problems.push(SyntaxError { range: range.clone(), message, fatal: false });
             text.extend_from_slice(self.value[range].as_bytes());
             self.at += 1 + c.len_utf8();
         }
@@ -326,7 +331,7 @@ impl Splitter<'_> {
     }
 
     fn fatal(&mut self, range: Range<usize>, message: &'static str) {
-        self.problems.push(Problem { range, message, fatal: true });
+        self.problems.push(SyntaxError { range, message, fatal: true });
         self.at = self.value.len();
     }
 }

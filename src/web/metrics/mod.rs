@@ -21,8 +21,8 @@ use crate::alert::ChannelStatus;
 use crate::cluster::survival::Answer;
 use crate::control::client::{self, Answers, Connections, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::sheet::{Part, Seen};
-use crate::control::message::{Daemon, Problem};
+use crate::control::cluster::status::{Part, Seen};
+use crate::control::message::{ApiError, Daemon};
 use crate::control::usage::ChildUsage;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::{Report, Status};
@@ -30,7 +30,7 @@ use crate::record::analysis::problems::OpenProblem;
 use crate::record::analysis::tally::Restarted;
 use crate::record::format::from_rfc3339;
 use crate::record::view::{Health, Kind, Row, State};
-use crate::runtime::changes::Listed;
+use crate::runtime::changes::RevisionEntry;
 use crate::util::task::spawn;
 pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
@@ -47,7 +47,7 @@ pub struct Told {
     /// The data of each daemon that responded.
     pub all: Vec<DaemonAnswer>,
     /// Why the other daemons did not respond, one line each.
-    pub silent: Option<Problem>,
+    pub silent: Option<ApiError>,
 }
 
 impl Told {
@@ -66,12 +66,12 @@ pub struct DaemonAnswer {
     problems: AllProblems,
     usage: Vec<ChildUsage>,
     cluster: Option<ClusterReport>,
-    revisions: Vec<Listed>,
+    revisions: Vec<RevisionEntry>,
     channels: Vec<ChannelStatus>,
 }
 
 /// Queries one daemon for all data that the metrics need.
-pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
+pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, ApiError> {
     let connections = Connections::default();
     let report = connections.get(&endpoint.socket, "/v1/status").await?;
     let problems = connections.get(&endpoint.socket, "/v1/problems").await;
@@ -122,7 +122,7 @@ async fn query_optional<T: DeserializeOwned>(
     connections: &Connections,
     endpoint: &Endpoint,
     uri: &str,
-) -> Result<Option<T>, Problem> {
+) -> Result<Option<T>, ApiError> {
     match connections.get(&endpoint.socket, uri).await {
         Ok(found) => Ok(Some(found)),
         Err(problem) if is_unsupported(&problem) => Ok(None),
@@ -312,7 +312,7 @@ fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "1 for the state and digest of that revision.",
     );
-    for Listed { tree, state, digest, .. } in in_effect() {
+    for RevisionEntry { tree, state, digest, .. } in in_effect() {
         page.sample("", &[("tree", tree), ("state", state.name()), ("digest", digest)], 1.0);
     }
 }
@@ -506,15 +506,15 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
 /// values except for their own lease.
 fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|reading| reading.cluster.as_ref()) else { return };
-    let sheet = &report.sheet;
-    let cluster = ("cluster", sheet.cluster.as_str());
+    let cluster_status = &report.status;
+    let cluster = ("cluster", cluster_status.cluster.as_str());
 
     page.family(
         "woodward_cluster_term",
         MetricType::Gauge,
         "Sequence number of a node's current lease.",
     );
-    for node in &sheet.nodes {
+    for node in &cluster_status.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
         }
@@ -525,15 +525,15 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "Time left on the lease of this node. At 0 it may not run failover groups.",
     );
-    let left = sheet.term.map_or(0, |term| term.left);
-    page.sample("", &[cluster, ("node", &sheet.node)], left as f64 / 1000.0);
+    let left = cluster_status.term.map_or(0, |term| term.left);
+    page.sample("", &[cluster, ("node", &cluster_status.node)], left as f64 / 1000.0);
 
     page.family(
         "woodward_cluster_node_up",
         MetricType::Gauge,
         "1 if heartbeats from a node are arriving.",
     );
-    for node in &sheet.nodes {
+    for node in &cluster_status.nodes {
         let alive = u8::from(node.state == Seen::Alive);
         page.sample("", &[cluster, ("node", &node.name)], alive.into());
     }
@@ -543,8 +543,12 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "1 if a failover group is up on some node.",
     );
-    for part in &sheet.groups {
-        page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
+    for part in &cluster_status.groups {
+        page.sample(
+            "",
+            &[cluster, ("group", &part.group)],
+            u8::from(cluster_status.is_up(part)).into(),
+        );
     }
 
     page.family(
@@ -552,7 +556,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "1 for the condition (health summary) that a failover group is currently in.",
     );
-    for part in &sheet.groups {
+    for part in &cluster_status.groups {
         let condition = ("condition", report.verdict(part).condition.name());
         page.sample("", &[cluster, ("group", &part.group), condition], 1.0);
     }
@@ -562,7 +566,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "1 if a running failover group is known to survive the loss of its host.",
     );
-    for part in &sheet.groups {
+    for part in &cluster_status.groups {
         if let Some((survival, _)) = report.survival(part) {
             page.sample(
                 "",
@@ -579,12 +583,12 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     );
     let owned =
         |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
-    for (group, node, epoch) in sheet.groups.iter().filter_map(owned) {
+    for (group, node, epoch) in cluster_status.groups.iter().filter_map(owned) {
         page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
     }
 
     page.family("woodward_cluster_store_up", MetricType::Gauge, "1 if an etcd member is usable.");
-    for member in &sheet.store {
+    for member in &cluster_status.store {
         page.sample(
             "",
             &[cluster, ("member", &member.member)],
@@ -597,7 +601,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "1 if the cluster is in maintenance mode.",
     );
-    page.sample("", &[cluster], u8::from(sheet.maintenance.is_some()).into());
+    page.sample("", &[cluster], u8::from(cluster_status.maintenance.is_some()).into());
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ fn responses(path: &str) -> Told {
     };
     Told {
         all: vec![answer],
-        silent: Some(Problem::with_code(
+        silent: Some(ApiError::with_code(
             Code::TryAgain,
             "cannot hear from another\nnor from a third",
         )),

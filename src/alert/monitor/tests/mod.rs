@@ -14,7 +14,7 @@ use super::ledger::{AlertLedger, Item, MAX_RETRY_DELAY, URGENT_GAP, WARNING_GAP}
 use super::message::{Context, write};
 use super::state::State;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
-use crate::alert::notification::{Alert, Course, Notification};
+use crate::alert::notification::{Alert, AlertResolution, Notification};
 use crate::record::analysis::condition::{Certainty, Condition, ProblemKind, RowFault};
 use crate::record::analysis::problems::{OpenProblem, Severity, Silence};
 use crate::record::events::fact::FactLine;
@@ -356,9 +356,14 @@ fn a_service_that_fails_every_retry_stays_one_alert() {
     }
     let alerts = || night.alerts();
     assert!(alerts().count() > 25, "it is renewed");
-    assert!(alerts().all(|alert| alert.kind == "parked" && alert.course == Course::Lasting));
+    assert!(
+        alerts().all(|alert| alert.kind == "parked" && alert.course == AlertResolution::Lasting)
+    );
     night.pass(FLAP_WINDOW + MINUTE, &[]);
-    assert_eq!(night.sent.last().map(|message| message.alerts[0].course), Some(Course::Over));
+    assert_eq!(
+        night.sent.last().map(|message| message.alerts[0].course),
+        Some(AlertResolution::Over)
+    );
 }
 
 #[test]
@@ -593,7 +598,10 @@ fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
             .all(|alert| alert.description.contains(&format!("woodward why {}", alert.path)))
     );
     assert_eq!(
-        night.alerts().filter(|alert| alert.path == "t/a" && alert.course == Course::Over).count(),
+        night
+            .alerts()
+            .filter(|alert| alert.path == "t/a" && alert.course == AlertResolution::Over)
+            .count(),
         6
     );
     assert!(night.ledger().is_idle());
@@ -852,7 +860,7 @@ fn programs_get_the_kind_of_a_give_up_once_and_people_get_no_further_message() {
 
 #[test]
 fn the_alert_of_a_crash_loop_keeps_firing_beside_that_of_the_parking() {
-    let courses = |night: &Night| -> Vec<(String, Course)> {
+    let courses = |night: &Night| -> Vec<(String, AlertResolution)> {
         let latest: BTreeMap<_, _> =
             night.alerts().map(|alert| (alert.kind.clone(), alert.course)).collect();
         latest.into_iter().collect()
@@ -863,9 +871,9 @@ fn the_alert_of_a_crash_loop_keeps_firing_beside_that_of_the_parking() {
 
     night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/a") }]);
     night.pass(SECOND, &[parked("t/a")]);
-    assert_eq!(courses(&night), both(Course::Lasting));
+    assert_eq!(courses(&night), both(AlertResolution::Lasting));
     night.pass(MINUTE, &[]);
-    assert_eq!(courses(&night), both(Course::Over));
+    assert_eq!(courses(&night), both(AlertResolution::Over));
 }
 
 #[test]

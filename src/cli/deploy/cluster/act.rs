@@ -12,7 +12,7 @@ use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Connection, as_json};
 use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
-use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::cluster::status::{ClusterStatus, Part};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
@@ -194,8 +194,8 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         std::slice::from_ref(&group),
         Requested::ForGroup,
         args.wait.timeout,
-        |sheet| {
-            let part = sheet.group(&group)?;
+        |status| {
+            let part = status.group(&group)?;
             progress.update(part);
             watch.waiting_for(describe_next_step(part));
 
@@ -293,33 +293,33 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let asked = clock::now();
     let mut was_drained = false;
     let done =
-        follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |sheet| {
-            let mut all = sheet.node(&node)?.drained.is_some();
-            let is_overdue = sheet.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
+        follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |status| {
+            let mut all = status.node(&node)?.drained.is_some();
+            let is_overdue = status.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
             if !all && (was_drained || is_overdue) {
-                return Some(sheet.clone());
+                return Some(status.clone());
             }
             was_drained = all;
 
             for name in &moved {
-                let part = sheet.group(name)?;
+                let part = status.group(name)?;
                 progresses
                     .entry(name.clone())
                     .or_insert_with(|| Progress::new(quiet).with_line_per_step())
                     .update(part);
                 let leaves = part.node.as_deref() == Some(&node)
-                    && why_nowhere_to_go(sheet, part).is_none()
+                    && why_nowhere_to_go(status, part).is_none()
                     && !before.group(name).is_some_and(|before| has_returned(before, part));
                 if leaves || !is_settled(part) {
                     all = false;
                     watch.waiting_for(describe_next_step(part));
                 }
             }
-            all.then(|| sheet.clone())
+            all.then(|| status.clone())
         })?;
 
-    let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
-    if sheet.node(&node).is_some_and(|node| node.drained.is_none()) {
+    let Some(status) = done else { return timed_out(&node, "drain", args.wait.timeout) };
+    if status.node(&node).is_some_and(|node| node.drained.is_none()) {
         return Err(Failure::new(
             Code::Failed,
             format!("cannot drain {node}: the drain was cancelled"),
@@ -328,17 +328,18 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     }
 
     let action = format!("drain {node}");
-    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(sheet.group(name)))
+    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(status.group(name)))
     {
-        if part.from != part.node || why_nowhere_to_go(&sheet, part).is_none() {
+        if part.from != part.node || why_nowhere_to_go(&status, part).is_none() {
             check_not_returned(&action, before, part)?;
         }
     }
 
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
-    if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
+    if let Some(part) = status.groups.iter().filter(|part| moved.contains(&part.group)).find(stays)
+    {
         let group = &part.group;
-        let why = why_nowhere_to_go(&sheet, part).unwrap_or_default();
+        let why = why_nowhere_to_go(&status, part).unwrap_or_default();
         let message = format!(
             "cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})"
         );
@@ -347,7 +348,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         )));
     }
 
-    let parts = moved.iter().filter_map(|name| sheet.group(name));
+    let parts = moved.iter().filter_map(|name| status.group(name));
     let arrived: Vec<Part> = parts.filter(|part| part.node.is_some()).cloned().collect();
     arrived.iter().for_each(warn_about_release);
     arrived.iter().for_each(|part| warn_about_obstacle(verdicts.as_ref(), part));
@@ -356,7 +357,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
 
     let down: Vec<&str> = moved
         .iter()
-        .filter_map(|name| sheet.group(name))
+        .filter_map(|name| status.group(name))
         .filter(|part| part.node.is_none())
         .map(|part| part.group.as_str())
         .collect();
@@ -402,7 +403,7 @@ fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Fa
 /// Warns if a group has moved to a node that had a known obstacle `before`.
 fn warn_about_obstacle(before: Option<&ClusterReport>, part: &Part) {
     let survival =
-        before.and_then(|report| Some(report.survival(report.sheet.group(&part.group)?)?.0));
+        before.and_then(|report| Some(report.survival(report.status.group(&part.group)?)?.0));
     let obstacle =
         survival.zip(part.node.as_ref()).and_then(|(it, node)| it.standby_obstacles.get(node));
 
@@ -426,14 +427,14 @@ fn warn_about_release(part: &Part) {
 }
 
 /// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.
-pub(super) fn refuse_while_unfenced(sheet: &Sheet, action: &str) -> Result<(), Failure> {
-    let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else {
+pub(super) fn refuse_while_unfenced(status: &ClusterStatus, action: &str) -> Result<(), Failure> {
+    let Some(lost) = unfenced_node(&status.nodes).filter(|_| status.engine.is_some()) else {
         return Ok(());
     };
     let message = format!(
         "cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off"
     );
-    Err(Failure::new(Code::Failed, message).hint(advice_on_lost_node(lost, sheet.term.is_some())))
+    Err(Failure::new(Code::Failed, message).hint(advice_on_lost_node(lost, status.term.is_some())))
 }
 
 /// Runs `cluster undrain`.
@@ -527,7 +528,7 @@ pub fn submit(
 pub fn poll_until<T>(
     member: &mut Connection,
     within: Duration,
-    mut done: impl FnMut(&Sheet) -> Option<T>,
+    mut done: impl FnMut(&ClusterStatus) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
     for () in attempts(POLL_INTERVAL, within) {
         if let Some(known) = done(member.refresh()?) {

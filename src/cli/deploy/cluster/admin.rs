@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::act::{OutputArgs, RequestArgs, poll_until, print_result, submit};
 use super::{Connection, as_json};
-use crate::cluster::looks::{Look, can_fence};
+use crate::cluster::fence_checks::{FenceCheck, can_fence};
 use crate::control::client::routes;
-use crate::control::cluster::sheet::{Seen, Sheet};
+use crate::control::cluster::status::{ClusterStatus, Seen};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, wrap};
 use crate::util::report::{self, Code, Failure};
@@ -66,8 +66,8 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     }
     let lasts = args.lasts.as_millis().to_string();
     submit(&member, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
-    let all = poll_until(&mut member, PROPAGATION_TIME, |sheet| {
-        unpaused_nodes(sheet, args.lasts).is_empty().then_some(())
+    let all = poll_until(&mut member, PROPAGATION_TIME, |cluster_status| {
+        unpaused_nodes(cluster_status, args.lasts).is_empty().then_some(())
     })?;
     let mut text = format!(
         "failover paused for {}: services keep running even if etcd is unreachable, and automatic starts, moves and takeovers are suspended until `woodward cluster pause off`",
@@ -82,10 +82,12 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
 
 /// Returns the live nodes that run groups and whose lease time is shorter than `lasts`, so the
 /// pause does not cover them.
-fn unpaused_nodes(sheet: &Sheet, lasts: Duration) -> Vec<String> {
+fn unpaused_nodes(cluster_status: &ClusterStatus, lasts: Duration) -> Vec<String> {
     let short = |hold: u64| Duration::from_millis(hold) < lasts;
-    let nodes =
-        sheet.nodes.iter().filter(|node| node.state == Seen::Alive && !node.groups.is_empty());
+    let nodes = cluster_status
+        .nodes
+        .iter()
+        .filter(|node| node.state == Seen::Alive && !node.groups.is_empty());
     let nodes = nodes.filter(|node| node.timing.is_none_or(|[_, hold, _]| short(hold)));
     nodes.map(|node| node.name.clone()).collect()
 }
@@ -95,10 +97,11 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     let mut member = Connection::find(&args.output.target)?;
     let node = member.resolve_node(&args.node)?;
     submit(&member, "remove", &[("node", Some(&node))], &None)?;
-    let gone = poll_until(&mut member, PROPAGATION_TIME, |sheet| {
-        let known =
-            sheet.node(&node).is_some_and(|node| node.term.is_some() || node.drained.is_some());
-        (!known).then(|| sheet.node(&node).is_some())
+    let gone = poll_until(&mut member, PROPAGATION_TIME, |cluster_status| {
+        let known = cluster_status
+            .node(&node)
+            .is_some_and(|node| node.term.is_some() || node.drained.is_some());
+        (!known).then(|| cluster_status.node(&node).is_some())
     })?;
     let rest = match gone {
         Some(true) => ", but still appears in the status as long as a tree lists it in `nodes`",
@@ -111,12 +114,12 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
 pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let member = Connection::find(&args.target)?;
     let node = member.resolve_node(&args.node)?;
-    let Some(looks) = member.get(routes::test_fence_agents(&node))? else {
+    let Some(checks) = member.get(routes::test_fence_agents(&node))? else {
         let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
         return Err(Failure::new(Code::Failed, message)
             .hint("check them with `crm_mon` or `stonith_admin --list=NODE`"));
     };
-    if looks.is_empty() {
+    if checks.is_empty() {
         let message = format!(
             "cannot fence {node} from {}: no tree there names a fence agent for it",
             member.status.node
@@ -124,23 +127,27 @@ pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Failed, message)
             .hint("add fencing = { command = [...] } to [failover]"));
     }
-    report::print(&if args.json { as_json(&looks)? } else { render(&looks, Style::for_stdout()) });
-    Ok(if can_fence(&looks) { Code::Done } else { Code::Failed })
+    report::print(&if args.json {
+        as_json(&checks)?
+    } else {
+        render(&checks, Style::for_stdout())
+    });
+    Ok(if can_fence(&checks) { Code::Done } else { Code::Failed })
 }
 
-fn render(looks: &[Look], style: Style) -> String {
+fn render(checks: &[FenceCheck], style: Style) -> String {
     let mut out = String::new();
-    for look in looks {
-        let says = match (&look.fault, look.on) {
+    for check in checks {
+        let says = match (&check.fault, check.on) {
             (Some(fault), _) => format!("failed: {fault}"),
             (None, Some(true)) => "works: the power is on".to_owned(),
             (None, _) => "works: the power is off".to_owned(),
         };
-        let text = format!("{} (level {})  {says}", look.agent, look.level);
+        let text = format!("{} (level {})  {says}", check.agent, check.level);
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
-    let node = looks.first().map_or("", |look| look.node.as_str());
-    out.push_str(&if can_fence(looks) {
+    let node = checks.first().map_or("", |check| check.node.as_str());
+    out.push_str(&if can_fence(checks) {
         format!("{node} can be fenced\n")
     } else {
         format!("{node} cannot be fenced: if it fails, an operator must power it off\n")
@@ -152,10 +159,15 @@ fn render(looks: &[Look], style: Style) -> String {
 mod tests {
     use super::*;
 
-    fn check_result(agent: &str, level: usize, on: Option<bool>, fault: Option<&str>) -> Look {
+    fn check_result(
+        agent: &str,
+        level: usize,
+        on: Option<bool>,
+        fault: Option<&str>,
+    ) -> FenceCheck {
         let node = "gas01".to_owned();
         let agent = agent.to_owned();
-        Look { node, agent, level, on, fault: fault.map(str::to_owned) }
+        FenceCheck { node, agent, level, on, fault: fault.map(str::to_owned) }
     }
 
     #[test]

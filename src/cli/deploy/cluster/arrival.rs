@@ -8,7 +8,7 @@ use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
 use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::client::routes;
 use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::sheet::Part;
+use crate::control::cluster::status::Part;
 use crate::os::clock;
 use crate::record::analysis::condition::Condition;
 use crate::tools::operations::wait::{WaitMonitor, attempts};
@@ -41,7 +41,7 @@ pub(super) fn await_services(
             match judge(&report, part, is_overdue, watch) {
                 Some(Ok(())) => {}
                 Some(Err(why)) => {
-                    let now = report.sheet.group(&part.group).unwrap_or(part);
+                    let now = report.status.group(&part.group).unwrap_or(part);
                     return Err(failure_on(
                         action,
                         now,
@@ -72,7 +72,7 @@ fn judge(
     is_overdue: bool,
     watch: &WaitMonitor,
 ) -> Option<Result<(), String>> {
-    let part = report.sheet.group(&arrived.group)?;
+    let part = report.status.group(&arrived.group)?;
     let group = &part.group;
 
     if !is_settled(part) {

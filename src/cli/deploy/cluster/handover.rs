@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
 use crate::control::client::routes;
-use crate::control::cluster::sheet::{Sheet, Wish};
+use crate::control::cluster::status::{ClusterStatus, MoveRequest};
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
@@ -29,8 +29,9 @@ pub(super) enum Requested {
 }
 
 /// Returns the `groups` for which no other request than `own` is stored.
-fn own_groups(sheet: &Sheet, groups: &[String], own: Option<&Wish>) -> Vec<String> {
-    let is_own = |group: &&String| sheet.group(group).is_some_and(|part| part.wish.as_ref() == own);
+fn own_groups(status: &ClusterStatus, groups: &[String], own: Option<&MoveRequest>) -> Vec<String> {
+    let is_own =
+        |group: &&String| status.group(group).is_some_and(|part| part.wish.as_ref() == own);
     groups.iter().filter(is_own).cloned().collect()
 }
 
@@ -53,7 +54,7 @@ pub(super) fn follow_handover<T>(
     groups: &[String],
     requested: Requested,
     within: Duration,
-    mut done: impl FnMut(&Sheet) -> Option<T>,
+    mut done: impl FnMut(&ClusterStatus) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
     let began = clock::now();
     let is_woodward = matches!(member.backend, Backend::Woodward { .. });
@@ -65,22 +66,22 @@ pub(super) fn follow_handover<T>(
 
     for () in attempts(POLL_INTERVAL, within) {
         match member.refresh() {
-            Ok(sheet) if is_woodward && sheet.is_unread() => {}
-            Ok(sheet) => {
+            Ok(status) if is_woodward && status.is_unread() => {}
+            Ok(status) => {
                 answered_at = clock::now();
-                if let Some(result) = done(sheet) {
+                if let Some(result) = done(status) {
                     own_wait::forget();
                     report_expired(known.as_ref(), None);
                     return Ok(Some(result));
                 }
                 if hint_at.take_if(|at| *at <= answered_at).is_some() {
-                    point_to_owner(sheet, groups);
+                    point_to_owner(status, groups);
                 }
 
                 if requested == Requested::ForGroup && wish.is_none() {
-                    wish = groups.iter().find_map(|group| sheet.group(group)?.wish.clone());
+                    wish = groups.iter().find_map(|group| status.group(group)?.wish.clone());
                 }
-                let own = own_groups(sheet, groups, wish.as_ref());
+                let own = own_groups(status, groups, wish.as_ref());
                 if own != cancellable {
                     cancel_on_interrupt(member, &own);
                     cancellable = own;
@@ -129,12 +130,12 @@ fn report_expired(before: Option<&OpenWait>, now: Option<&OpenWait>) {
 }
 
 /// Names the other node on which a group is still active, because only that node knows of its wait.
-fn point_to_owner(sheet: &Sheet, groups: &[String]) {
-    let parts = groups.iter().filter_map(|group| sheet.group(group));
+fn point_to_owner(status: &ClusterStatus, groups: &[String]) {
+    let parts = groups.iter().filter_map(|group| status.group(group));
     let mut owners =
         parts.filter(|part| part.phase.as_deref() == Some("active")).flat_map(|part| &part.node);
 
-    if let Some(owner) = owners.find(|owner| **owner != sheet.node) {
+    if let Some(owner) = owners.find(|owner| **owner != status.node) {
         print_stderr(format_args!(
             "note: {owner} may be waiting for a busy service, which Ctrl-C on this node does not cancel; \
              see woodward waits -H {owner}"

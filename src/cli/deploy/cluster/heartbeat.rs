@@ -30,7 +30,7 @@ impl Membership {
         endpoint: &Endpoint,
         within: Duration,
     ) -> Result<(), Failure> {
-        let node = &self.0.sheet.node;
+        let node = &self.0.status.node;
         let was_connected = self.0.has_etcd();
         let within = if was_connected { within } else { within.min(RECOVERY_TIME) };
 
@@ -49,7 +49,7 @@ impl Membership {
         }
 
         let fault =
-            last.iter().flat_map(|report| &report.sheet.store).find_map(|it| it.fault.as_deref());
+            last.iter().flat_map(|report| &report.status.store).find_map(|it| it.fault.as_deref());
         let why = format!(
             "etcd has confirmed no heartbeat of {node}: {}",
             fault.unwrap_or("it does not respond")
@@ -62,8 +62,8 @@ impl Membership {
     }
 
     fn check_groups(&self, now: &ClusterReport) -> Result<(), Failure> {
-        let before = &self.0.sheet;
-        let term = |report: &ClusterReport| report.sheet.term.map(|term| term.number);
+        let before = &self.0.status;
+        let term = |report: &ClusterReport| report.status.term.map(|term| term.number);
         let own = before
             .groups
             .iter()
@@ -82,8 +82,8 @@ impl Membership {
 /// Returns whether a heartbeat was confirmed between two reports. A lease does not grow during a
 /// pause.
 fn has_renewed(earlier: &ClusterReport, later: &ClusterReport) -> bool {
-    let left = |report: &ClusterReport| report.sheet.term.map(|term| term.left);
-    let is_paused = later.sheet.pause.is_some() && later.sheet.revision > earlier.sheet.revision;
+    let left = |report: &ClusterReport| report.status.term.map(|term| term.left);
+    let is_paused = later.status.pause.is_some() && later.status.revision > earlier.status.revision;
 
     !later.is_cut_off && (left(later) > left(earlier) || is_paused)
 }

@@ -28,9 +28,9 @@ use serde::de::DeserializeOwned;
 use crate::control::client::routes::{self, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::sheet::Sheet;
+use crate::control::cluster::status::ClusterStatus;
 use crate::control::compat;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
@@ -94,7 +94,7 @@ pub fn run(args: Args) -> ExitCode {
 /// A connection to this host's cluster, with the latest cluster status.
 struct Connection {
     backend: Backend,
-    status: Sheet,
+    status: ClusterStatus,
 }
 
 /// The cluster backend, which decides where groups run.
@@ -134,7 +134,7 @@ impl Connection {
         let mut without = None;
         for endpoint in client.endpoints() {
             match client.call(endpoint, routes::cluster_sheet()) {
-                Ok(sheet) => found.push((endpoint.clone(), sheet)),
+                Ok(cluster_status) => found.push((endpoint.clone(), cluster_status)),
                 Err(problem) => without = Some(problem),
             }
         }
@@ -155,7 +155,7 @@ impl Connection {
     }
 
     /// Fetches the current cluster status.
-    fn refresh(&mut self) -> Result<&Sheet, Failure> {
+    fn refresh(&mut self) -> Result<&ClusterStatus, Failure> {
         self.status = match &self.backend {
             Backend::Woodward { client, endpoint } => {
                 client.call(endpoint, routes::cluster_sheet())?
@@ -240,7 +240,7 @@ impl Connection {
 
 /// Converts a daemon's refusal into a failure. A daemon that is older than this program may not
 /// know the command, and then the hint is to upgrade.
-fn explain_refusal(problem: Problem) -> Failure {
+fn explain_refusal(problem: ApiError) -> Failure {
     let is_new = compat::lacks_cluster_command(&problem);
     let failure = Failure::from(problem);
     if !is_new {
@@ -271,7 +271,7 @@ mod tests {
             ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
         ];
         for (error, is_old) in cases {
-            let failure = explain_refusal(Problem::with_code(Code::Usage, error));
+            let failure = explain_refusal(ApiError::with_code(Code::Usage, error));
             assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
             assert_eq!(
                 (failure.hint.as_deref() == Some("run `woodward upgrade`"), failure.code),

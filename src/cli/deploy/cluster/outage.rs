@@ -14,12 +14,12 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
     let report = (!path.contains('/')).then(|| cluster_report(client, endpoint)).flatten();
     let Some(report) = report.filter(|report| report.is_cut_off) else { return Ok(()) };
-    let Some(part) = report.sheet.group(path).filter(|part| !is_stopped(part)) else {
+    let Some(part) = report.status.group(path).filter(|part| !is_stopped(part)) else {
         return Ok(());
     };
-    let me = &report.sheet.node;
+    let me = &report.status.node;
 
-    if report.sheet.term.is_none() && part.node.as_ref() == Some(me) {
+    if report.status.term.is_none() && part.node.as_ref() == Some(me) {
         let message = format!(
             "cannot stop {path}: it is not running on {me}, and keeping it stopped needs etcd, which does not respond"
         );
@@ -45,14 +45,14 @@ pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Res
 /// are any.
 pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
     let Some(report) = cluster_report(client, endpoint) else { return false };
-    let me = &report.sheet.node;
+    let me = &report.status.node;
 
     let mut has_warned = false;
-    for part in &report.sheet.groups {
+    for part in &report.status.groups {
         let group = &part.group;
         let Some(owner) = &part.node else { continue };
 
-        let effect = if owner == me && report.is_cut_off && report.sheet.is_up(part) {
+        let effect = if owner == me && report.is_cut_off && report.status.is_up(part) {
             format!("{me} cannot hand it over without etcd")
         } else if report.groups_at_risk().any(|one| one.group == *group) {
             format!(
@@ -66,7 +66,7 @@ pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
         ));
         if owner == me
             && !matches!(report.failsafe(part), Some(Failsafe::Active | Failsafe::Ready))
-            && let Some(term) = report.sheet.term
+            && let Some(term) = report.status.term
         {
             let left = about(Duration::from_millis(term.left));
             print_stderr(format_args!(

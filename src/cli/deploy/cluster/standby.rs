@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
-use crate::control::cluster::sheet::{Away, Part, Sheet};
-use crate::control::message::Problem;
+use crate::control::cluster::status::{Away, ClusterStatus, Part};
+use crate::control::message::ApiError;
 use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure};
 use crate::util::values::durations::compact;
@@ -15,8 +15,8 @@ const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
 
 /// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report
 /// it.
-fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<Sheet> {
-    cluster_report(client, endpoint).map(|report| report.sheet)
+fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<ClusterStatus> {
+    cluster_report(client, endpoint).map(|report| report.status)
 }
 
 pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<ClusterReport> {
@@ -33,28 +33,28 @@ pub(in crate::cli) fn is_in_failover_group(
     path: &str,
 ) -> bool {
     cluster_status(client, endpoint)
-        .is_some_and(|sheet| sheet.group(ChildPath::new(path).tree()).is_some())
+        .is_some_and(|status| status.group(ChildPath::new(path).tree()).is_some())
 }
 
 /// Returns the groups that run on another node or on none.
-fn remote_groups(sheet: &Sheet) -> impl Iterator<Item = &Part> {
-    sheet.groups.iter().filter(|part| part.node.as_deref() != Some(&sheet.node))
+fn remote_groups(status: &ClusterStatus) -> impl Iterator<Item = &Part> {
+    status.groups.iter().filter(|part| part.node.as_deref() != Some(&status.node))
 }
 
-fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
+fn remote_group_of<'s>(status: &'s ClusterStatus, path: &str) -> Option<&'s Part> {
     let group = ChildPath::new(path.trim_matches('/')).tree();
-    remote_groups(sheet).find(|part| part.group == group)
+    remote_groups(status).find(|part| part.group == group)
 }
 
 /// Returns a status line for each group that this node stands by for, and one line for all other
 /// groups.
 pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     let Some(report) = cluster_report(client, endpoint) else { return Vec::new() };
-    let mut lines = summarize(&report.sheet);
+    let mut lines = summarize(&report.status);
     let own =
-        report.sheet.groups.iter().filter(|part| part.node.as_ref() == Some(&report.sheet.node));
-    lines.extend(own.filter(|part| is_retained(part)).map(|part| describe(&report.sheet, part)));
-    lines.extend(report.sheet.groups.iter().filter_map(|part| {
+        report.status.groups.iter().filter(|part| part.node.as_ref() == Some(&report.status.node));
+    lines.extend(own.filter(|part| is_retained(part)).map(|part| describe(&report.status, part)));
+    lines.extend(report.status.groups.iter().filter_map(|part| {
         report
             .survival(part)
             .map(|(survival, host)| format!("{} {}", part.group, survival.describe(host)))
@@ -69,13 +69,13 @@ pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     lines
 }
 
-fn summarize(sheet: &Sheet) -> Vec<String> {
-    let groups = remote_groups(sheet).filter(|part| !is_retired(sheet, part));
+fn summarize(status: &ClusterStatus) -> Vec<String> {
+    let groups = remote_groups(status).filter(|part| !is_retired(status, part));
     let (own, others): (Vec<&Part>, Vec<&Part>) =
         groups.partition(|part| !part.candidates.is_empty());
-    let mut lines: Vec<String> = own.iter().map(|part| describe(sheet, part)).collect();
+    let mut lines: Vec<String> = own.iter().map(|part| describe(status, part)).collect();
     if !others.is_empty() {
-        let up = others.iter().filter(|part| sheet.is_up(part)).count();
+        let up = others.iter().filter(|part| status.is_up(part)).count();
         let all = others.len();
         lines.push(format!("groups of other nodes: {up} of {all} up"));
     }
@@ -85,8 +85,8 @@ fn summarize(sheet: &Sheet) -> Vec<String> {
 /// Returns the name and status line of the group that contains `path`, if that group runs on
 /// another node or on none.
 pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
-    let sheet = cluster_status(client, endpoint)?;
-    remote_group_of(&sheet, path).map(|part| (part.group.clone(), describe(&sheet, part)))
+    let status = cluster_status(client, endpoint)?;
+    remote_group_of(&status, path).map(|part| (part.group.clone(), describe(&status, part)))
 }
 
 /// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of
@@ -97,7 +97,7 @@ pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, Stri
 
 /// Converts a "not found" problem into a failure that says where the path's group runs, if it runs
 /// elsewhere.
-pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Failure {
+pub fn explain_not_found(client: &Client, asked: &str, problem: ApiError) -> Failure {
     let failure = Failure::from(problem);
     match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
         Ok(()) => failure,
@@ -114,16 +114,16 @@ pub fn refuse_on_standby(
     lead: impl Fn(&str) -> String,
 ) -> Result<(), Failure> {
     let endpoints = client.endpoints().iter().filter(|_| !paths.is_empty());
-    for sheet in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
-        let found = paths.iter().find_map(|path| Some((path, remote_group_of(&sheet, path)?)));
+    for status in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
+        let found = paths.iter().find_map(|path| Some((path, remote_group_of(&status, path)?)));
         let Some((path, part)) = found else { continue };
-        if sheet.is_unread() && part.epoch == 0 {
+        if status.is_unread() && part.epoch == 0 {
             let message =
                 format!("{}: this node has not read the cluster state from etcd yet", lead(path));
             return Err(Failure::new(Code::TryAgain, message)
                 .hint("try again, or run woodward cluster status"));
         }
-        let message = format!("{}: {}", lead(path), describe(&sheet, part));
+        let message = format!("{}: {}", lead(path), describe(&status, part));
         let arguments =
             std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
         return Err(Failure::new(Code::Failed, message).hint(match &part.node {
@@ -152,12 +152,12 @@ fn command_for_node(mut arguments: impl Iterator<Item = String>, node: &str) -> 
 }
 
 /// Returns the status line for a group that does not run on this node.
-fn describe(sheet: &Sheet, part: &Part) -> String {
+fn describe(status: &ClusterStatus, part: &Part) -> String {
     match &part.node {
-        Some(node) if sheet.absence == Some(Away::NoStore) && part.phase.is_none() => {
+        Some(node) if status.absence == Some(Away::NoStore) && part.phase.is_none() => {
             format!("{}: last seen on {node}; this node cannot reach etcd", part.group)
         }
-        _ => describe_location(part, sheet.at),
+        _ => describe_location(part, status.at),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::control::client::routes;
 use crate::control::cluster::condition::{
     ClusterReport, is_retained, is_stopped, why_nowhere_to_go,
 };
-use crate::control::cluster::sheet::{Part, Wish};
+use crate::control::cluster::status::{MoveRequest, Part};
 use crate::os::clock;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::verdicts::{self, Terms, Waited};
@@ -89,11 +89,11 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         std::slice::from_ref(&group),
         Requested::ForGroup,
         args.wait.timeout,
-        |sheet| {
-            let part = sheet.group(&group)?;
+        |status| {
+            let part = status.group(&group)?;
             let node = part.node.as_deref().unwrap_or("its node");
             watch.waiting_for(match part.waits {
-                Some(_) if sheet.engine.is_some() && sheet.term.is_none() => {
+                Some(_) if status.engine.is_some() && status.term.is_none() => {
                     "this node to have quorum".to_owned()
                 }
                 Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
@@ -103,7 +103,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
             // The daemon responds only when it has seen the request, so a missing one has been
             // handled.
             let is_pending =
-                sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
+                status.engine.is_some() || part.wish.as_ref().is_some_and(MoveRequest::is_stop);
             (is_stopped(part) || !is_pending).then(|| part.clone())
         },
     )?;
@@ -142,7 +142,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
 fn runs_here_without_etcd(report: &ClusterReport, group: &str) -> bool {
     let mut groups = report.groups_at_risk();
     report.is_cut_off
-        && groups.any(|part| part.group == group && part.node.as_ref() == Some(&report.sheet.node))
+        && groups.any(|part| part.group == group && part.node.as_ref() == Some(&report.status.node))
 }
 
 /// Stops a group like `woodward stop`, which needs no etcd.
@@ -201,7 +201,7 @@ fn check_services(
     let terms = Terms { proof: Proof::Uptime, retries_within: Duration::ZERO };
     let has_left = || {
         let now = member.get(routes::cluster_sheet()).ok().flatten();
-        now.is_some_and(|sheet| sheet.group(group).is_some_and(|now| now.epoch != part.epoch))
+        now.is_some_and(|status| status.group(group).is_some_and(|now| now.epoch != part.epoch))
     };
     match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(watch), || {
         clock::now() >= end || has_left()
@@ -232,8 +232,8 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
 
     let mut progress = Progress::new(args.output.json);
     let asked = clock::now();
-    let outcome = poll_until(&mut member, args.wait.timeout, |sheet| {
-        let part = sheet.group(&group)?;
+    let outcome = poll_until(&mut member, args.wait.timeout, |status| {
+        let part = status.group(&group)?;
         progress.update(part);
         watch.waiting_for(match (&part.node, part.phase.as_deref()) {
             (Some(node), Some("active")) => format!("{group} to be up on {node}"),
@@ -242,7 +242,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
 
         // Pacemaker has already finished its actions, and raises the epoch only if it has tried a
         // start.
-        let is_new = part.epoch > before || sheet.engine.is_some();
+        let is_new = part.epoch > before || status.engine.is_some();
         match part {
             // A group that was already running keeps its epoch.
             Part { node: Some(node), phase: Some(phase), epoch, .. } if phase == "active" => {
@@ -252,7 +252,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
             Part { node: None, .. } if is_new && is_stopped(part) => Some(Err(part.why.clone())),
             // The request first leaves the group without a node. That is final only if no node can
             // take it.
-            Part { node: None, .. } if is_new => why_nowhere_to_go(sheet, part)
+            Part { node: None, .. } if is_new => why_nowhere_to_go(status, part)
                 .map(|why| Err(format!("no node is able to run it: {why}"))),
             _ => None,
         }

@@ -33,9 +33,9 @@ pub(super) fn warn_if_worse(before: &ClusterReport, current: impl Fn() -> Option
 
     for () in attempts(POLL_INTERVAL, CHECK_TIME) {
         let Some(report) = current() else { return };
-        let worse = report.sheet.groups.iter().filter_map(|part| {
+        let worse = report.status.groups.iter().filter_map(|part| {
             let (now, host) = report.survival(part)?;
-            warning(&part.group, host, before.survival(before.sheet.group(&part.group)?)?.0, now)
+            warning(&part.group, host, before.survival(before.status.group(&part.group)?)?.0, now)
         });
         warnings = worse.collect();
         if warnings.is_empty() {

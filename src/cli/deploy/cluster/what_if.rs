@@ -3,7 +3,7 @@
 
 use super::{Connection, as_json};
 use crate::control::client::routes;
-use crate::control::cluster::sheet::{Foretold, Sheet};
+use crate::control::cluster::status::{ClusterStatus, Foretold};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
 use crate::util::report::{self, Code, Failure};
@@ -56,12 +56,17 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Renders the groups of the `dead` nodes in start order, followed by the groups that are not
 /// affected.
-pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style) -> String {
+pub fn page(
+    status: &ClusterStatus,
+    dead: &[String],
+    forecasts: &[Foretold],
+    style: Style,
+) -> String {
     let s = if dead.len() == 1 { "s" } else { "" };
     let mut out = format!(
         "if {} die{s} now, as seen from {} (preview only)\n\n",
         dead.join(", "),
-        sheet.node
+        status.node
     );
     if forecasts.is_empty() {
         out.push_str("nothing changes: no group runs there\n");
@@ -74,7 +79,7 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
         let (place, text) = match (&one.to, &one.why) {
             (Some(node), note) => (
                 format!("to {node:<to$}"),
-                note.clone().unwrap_or_else(|| describe_takeover(sheet, one)),
+                note.clone().unwrap_or_else(|| describe_takeover(status, one)),
             ),
             (None, why) => (
                 "stays down".to_owned(),
@@ -90,7 +95,7 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
         }
     }
 
-    let others: Vec<String> = sheet
+    let others: Vec<String> = status
         .groups
         .iter()
         .filter(|part| !forecasts.iter().any(|one| one.group == part.group))
@@ -101,7 +106,7 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
         let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
-    if sheet.engine.is_some() && !forecasts.is_empty() {
+    if status.engine.is_some() && !forecasts.is_empty() {
         out.push_str(
             "\nThis is the result of crm_simulate, which assumes the tree file on each node.\n",
         );
@@ -111,8 +116,8 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
 }
 
 /// Describes how long a takeover would take, like `up after 4.2s: 3.0s wait + 1.2s start`.
-fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
-    let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
+fn describe_takeover(status: &ClusterStatus, one: &Foretold) -> String {
+    let wait = status.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
     let mut text = match (one.predicted, wait, one.start_took) {
         (Some(all), Some(wait), Some(start)) => {
             format!("up after {}: {} wait + {} start", tenths(all), tenths(wait), tenths(start))

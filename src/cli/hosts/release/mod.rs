@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::{have_same_source, time_of};
 use crate::control::hosts::protocol::Revision;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::util::report::Code;
 
 /// What a rollback means for one tree on one host.
-pub(super) enum Way {
+pub(super) enum RollbackAction {
     /// The tree goes to this revision, or is removed.
     Back(Option<u64>),
     /// The tree stays as it is, for this reason.
     Stay(&'static str),
-    Refused(Problem),
+    Refused(ApiError),
 }
 
 /// For each tree and digest that was rolled out, the digest that it has replaced on each host.
@@ -123,11 +123,11 @@ impl<'l> Release<'l> {
     }
 
     /// Returns how a tree leaves the release, or `None` if the release has not reached it.
-    pub(super) fn undo(&self, ledger: &[Revision]) -> Option<Way> {
+    pub(super) fn undo(&self, ledger: &[Revision]) -> Option<RollbackAction> {
         let refused = |code, why: String| {
             let problem =
-                Problem::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
-            Way::Refused(problem.hint("woodward revisions"))
+                ApiError::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
+            RollbackAction::Refused(problem.hint("woodward revisions"))
         };
         if ledger.iter().any(|revision| self.owns(revision) && revision.state == "preparing") {
             return Some(refused(
@@ -140,16 +140,18 @@ impl<'l> Release<'l> {
         let target = fallback(ledger, applied);
 
         Some(match current(ledger) {
-            None => Way::Stay("the tree has been removed"),
+            None => RollbackAction::Stay("the tree has been removed"),
             // A reboot after a failed revision creates another one with the same files.
-            Some(now) if now.digest == applied.digest => Way::Back(applied.fallback),
-            Some(now) if self.owns(now) && now.was_live() => Way::Stay("already rolled back"),
+            Some(now) if now.digest == applied.digest => RollbackAction::Back(applied.fallback),
+            Some(now) if self.owns(now) && now.was_live() => {
+                RollbackAction::Stay("already rolled back")
+            }
             // A rollback on the host itself has left the files of the rollout.
             Some(now) if target.is_some_and(|target| target.digest == now.digest) => {
-                Way::Back(applied.fallback)
+                RollbackAction::Back(applied.fallback)
             }
             Some(now) if self.is_before_newest(now) => {
-                Way::Stay("another rollout has replaced this release")
+                RollbackAction::Stay("another rollout has replaced this release")
             }
             Some(now) => {
                 refused(Code::Failed, format!("revision {} has replaced the rollout", now.number))
@@ -163,7 +165,7 @@ impl<'l> Release<'l> {
     }
 
     /// Handles a tree that runs the release although none of its rollouts has changed that tree.
-    fn undo_copy(&self, ledger: &[Revision]) -> Option<Way> {
+    fn undo_copy(&self, ledger: &[Revision]) -> Option<RollbackAction> {
         let now = current(ledger).filter(|now| !self.owns(now) || self.has_applied(now))?;
         let replaced = self.changes.get(&content(now))?;
 
@@ -171,7 +173,7 @@ impl<'l> Release<'l> {
         let why = match way_back(ledger).filter(|target| target.digest != now.digest) {
             _ if is_of_other_rollout => "it got that from an earlier rollout",
             Some(target) if replaced.contains(&Some(target.digest.as_str())) => {
-                return Some(Way::Back(Some(target.number)));
+                return Some(RollbackAction::Back(Some(target.number)));
             }
             Some(_) => "it would go back to another revision than the other hosts",
             None => "it has no earlier revision",
@@ -180,7 +182,7 @@ impl<'l> Release<'l> {
         let error =
             format!("cannot roll back {}: this host runs the same release, but {why}", now.tree);
         let hint = "apply the previous files to all hosts, or add --keep-going to roll back only the others";
-        Some(Way::Refused(Problem::with_code(Code::Failed, error).hint(hint)))
+        Some(RollbackAction::Refused(ApiError::with_code(Code::Failed, error).hint(hint)))
     }
 }
 

@@ -35,11 +35,11 @@ fn undone(histories: &[&str]) -> String {
     let release = Release::by_content(&ledgers, newest);
 
     let outcomes = owned.iter().map(|ledger| match release.undo(ledger) {
-        Some(Way::Back(to)) => {
+        Some(RollbackAction::Back(to)) => {
             ledger.iter().find(|it| Some(it.number) == to).unwrap().digest.as_str()
         }
-        Some(Way::Refused(_)) => "refused",
-        Some(Way::Stay(_)) | None => "stays",
+        Some(RollbackAction::Refused(_)) => "refused",
+        Some(RollbackAction::Stay(_)) | None => "stays",
     });
     outcomes.collect::<Vec<_>>().join(" ")
 }

@@ -20,7 +20,7 @@ use nix::unistd::{Pid, UnlinkatFlags, geteuid, syncfs, unlinkat};
 
 use super::{Replacement, below};
 use crate::control::hosts::install::cannot_write;
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::plan::files::STAGING_PREFIX;
 use crate::safe_path::{self, Directory, NewDirectories};
 
@@ -100,7 +100,7 @@ impl Exchanged {
     }
 
     /// Exchanges every pair, or none.
-    pub(super) fn commit(&self) -> Result<(), Problem> {
+    pub(super) fn commit(&self) -> Result<(), ApiError> {
         for (done, pair) in self.pairs.iter().enumerate() {
             if let Err(error) = pair.exchange() {
                 self.pairs[..done].iter().for_each(|pair| drop(pair.exchange()));
@@ -118,7 +118,7 @@ impl Exchanged {
     }
 
     /// Brings the replaced files back.
-    pub(in crate::control::hosts) fn undo(self) -> Result<(), Problem> {
+    pub(in crate::control::hosts) fn undo(self) -> Result<(), ApiError> {
         self.commit()
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::exchange::{Exchanged, open_directory};
 use super::{Kept, Listing, Scan, below};
 use crate::control::hosts::install::{cannot_write, real_path};
-use crate::control::message::Problem;
+use crate::control::message::ApiError;
 use crate::os::attributes::Attributes;
 use crate::plan::files::normalize;
 use crate::safe_path;
@@ -239,7 +239,7 @@ impl Replacements {
     /// Plans the steps.
     pub(in crate::control::hosts) fn plan(
         mut all: Vec<Replacement>,
-    ) -> Result<Replacements, Problem> {
+    ) -> Result<Replacements, ApiError> {
         let mut planned: Vec<(Replacement, Vec<PathBuf>)> = Vec::new();
         while let Some(outermost) = (0..all.len()).min_by_key(|at| all[*at].root.iter().count()) {
             let next = all.swap_remove(outermost);
@@ -286,7 +286,7 @@ impl Replacements {
     }
 
     /// Writes all new files, and then puts them in place. After a failure, nothing has changed.
-    pub(in crate::control::hosts) fn carry_out(&self) -> Result<Exchanged, Problem> {
+    pub(in crate::control::hosts) fn carry_out(&self) -> Result<Exchanged, ApiError> {
         let mut exchanged = Exchanged::default();
         for (one, steps) in self.changing() {
             let cannot = |error| cannot_write(&one.root, &error);
@@ -301,7 +301,7 @@ impl Replacements {
     pub(in crate::control::hosts) fn restore(
         tree_file: &Path,
         digests: &BTreeMap<PathBuf, u64>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ApiError> {
         let mut all = Vec::new();
         for (named, digest) in digests {
             // Nothing is kept of files that were never replaced.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use woodward_engine::cluster::group::{Earned, Failback};
+use woodward_engine::cluster::group::{Failback, FailbackConditions};
 use woodward_engine::cluster::register::{Order, Owner, Why};
 use woodward_engine::cluster::{
     Answer, Cluster, Condition, Config, Down, Effect, Epoch, Event, Fact, Fencing, Group, Key,
@@ -47,8 +47,13 @@ pub fn group(group: &str, nodes: &str) -> Group {
 /// Adds automatic failback to a group: after 5 s of steady heartbeats and 2 s without restarts, at
 /// most once a minute.
 pub fn with_auto_failback(group: Group, probe: bool) -> Group {
-    let earned = Earned { steady: ms(5000), quiet: ms(2000), flap: Duration::from_secs(60), probe };
-    Group { failback: Failback::Earned(earned), ..group }
+    let earned = FailbackConditions {
+        steady: ms(5000),
+        quiet: ms(2000),
+        flap: Duration::from_secs(60),
+        probe,
+    };
+    Group { failback: Failback::FailbackConditions(earned), ..group }
 }
 
 /// How a simulated tree behaves when it is started.

@@ -12,7 +12,7 @@
 use super::{MS, SimEvent, World};
 use std::collections::BTreeMap;
 use woodward_engine::cluster::{
-    Check, DiskReport, Epoch, Event, Fencing, Name, OwnMount, Request, Sight,
+    Check, DiskReport, Epoch, Event, Fencing, HeartbeatStatus, Name, OwnMount, Request,
 };
 
 /// The disks that one host has mounted, by group.
@@ -84,7 +84,7 @@ impl World {
             let view = self.hosts[n].daemon.as_ref().expect("it starts the group").view();
             let is_heard = view.seen.iter().any(|(node, sight)| {
                 *node == self.plan.nodes[other]
-                    && matches!(sight, Sight::Fresh { at } if view.now.since(*at) < self.plan.timing.wait)
+                    && matches!(sight, HeartbeatStatus::Fresh { at } if view.now.since(*at) < self.plan.timing.wait)
             });
             if is_heard {
                 self.checker.report_violation(|| {
@@ -193,9 +193,9 @@ impl World {
             let Some(mount) = host.mounts.get_mut(&group.name) else { continue };
             let is_lost = host.is_leaving
                 || self.store.register.member(node).is_none_or(|member| member.fenced.is_some())
-                || seen
-                    .iter()
-                    .any(|(of, sight)| of == node && !matches!(sight, Sight::Fresh { .. }));
+                || seen.iter().any(|(of, sight)| {
+                    of == node && !matches!(sight, HeartbeatStatus::Fresh { .. })
+                });
 
             mount.is_excused |= self.forgiven.contains(&group.name)
                 || is_lost && group.fencing != Fencing::Required;

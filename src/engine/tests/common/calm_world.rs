@@ -10,8 +10,8 @@ use woodward_engine::spec::*;
 use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
-    Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Outlook, Output, Prospect,
-    ReqId, Time, Verb,
+    Apply, Effect, Engine, Event, Exit, Found, FoundState, Gen, Input, Key, Outlook, Output,
+    Prospect, ReqId, Time, Verb,
 };
 
 /// Returns a tree of services, one-shots and pools, in groups of all orders and strategies.
@@ -211,7 +211,7 @@ impl CalmWorld {
             path: path.clone(),
             generation,
             key: Some(*key),
-            fate: Fate::Started,
+            fate: FoundState::Started,
         });
         let found = found.collect();
         self.moving.retain(|generation, _| self.running.contains_key(generation));

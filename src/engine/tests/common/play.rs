@@ -37,7 +37,7 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::event::FailedStart;
 use woodward_engine::trace::Replay;
 use woodward_engine::{
-    ApplyWaits, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId,
+    ApplyWaits, Effect, Engine, Event, Exit, Found, FoundState, Gen, Input, Key, Output, PathId,
     Prospect, Reply, ReqId, Saved, Time, Verb, What,
 };
 
@@ -251,9 +251,9 @@ impl ScriptRunner {
                 None => (fate, None),
             };
             let fate = match fate {
-                "ready" => Fate::Ready,
-                "started" => Fate::Started,
-                _ => Fate::Ended(Exit::Code(1)),
+                "ready" => FoundState::Ready,
+                "started" => FoundState::Started,
+                _ => FoundState::Ended(Exit::Code(1)),
             };
             Found { path: full_path(who), generation: Gen(100 + i as u64), key, fate }
         };
@@ -286,7 +286,7 @@ impl ScriptRunner {
             path: path.clone(),
             generation,
             key: None,
-            fate: Fate::Started,
+            fate: FoundState::Started,
         });
         let mut effects = Vec::new();
         next.engine.adopt_tree(self.now, *tree, &self.engine.save(), found.collect(), &mut effects);

@@ -24,8 +24,8 @@ use woodward_engine::spec::*;
 use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
-    Apply, Blame, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Output, Reason, Reply,
-    ReqId, Saved, Time, Verb, What,
+    Apply, Blame, Effect, Engine, Event, Exit, Found, FoundState, Gen, Input, Output, Reason,
+    Reply, ReqId, Saved, Time, Verb, What,
 };
 
 /// The features and faults that a random world includes.
@@ -520,10 +520,10 @@ impl World {
                 && !ended
                 && self.random.chance(50);
             let fate = match process.run {
-                _ if ended => Fate::Ended(Exit::Code(1)),
-                StartStage::Ready => Fate::Ready,
-                StartStage::Requested if is_reported_later => Fate::Starting,
-                StartStage::Requested | StartStage::Started => Fate::Started,
+                _ if ended => FoundState::Ended(Exit::Code(1)),
+                StartStage::Ready => FoundState::Ready,
+                StartStage::Requested if is_reported_later => FoundState::Starting,
+                StartStage::Requested | StartStage::Started => FoundState::Started,
             };
             found.push(Found { path: process.path.clone(), generation, key: None, fate });
 

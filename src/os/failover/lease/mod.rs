@@ -61,7 +61,7 @@ pub struct Held {
     /// The most recent term.
     pub term: Term,
     /// When the term expired and its processes were killed, on the clock of
-    /// [`crate::os::clock::lasting`]. `None` while the term is active.
+    /// [`crate::os::clock::boottime`]. `None` while the term is active.
     pub fired: Option<Time>,
     /// The term's deadline, or `None` if it was never armed.
     pub deadline: Option<Time>,
@@ -110,7 +110,7 @@ pub enum LeaseEvent {
     Fired {
         /// The term that has ended.
         term: Term,
-        /// The time of the expiry, on the clock of [`crate::os::clock::lasting`].
+        /// The time of the expiry, on the clock of [`crate::os::clock::boottime`].
         at: Time,
         /// The size of the forward wall clock jump that caused the expiry, or zero if a jump was
         /// not the cause.

@@ -54,7 +54,7 @@ pub(crate) async fn timelines(
     rows: Arc<Option<LastRows>>,
     since: Option<u64>,
 ) -> Option<(Timelines, u64)> {
-    record.keep();
+    record.flush_events();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
     spawn_blocking(move || read_timelines(&record, &trees, Option::as_ref(&rows), since))

@@ -201,7 +201,7 @@ pub(crate) async fn of_daemon(
     present: Present,
     query: Query,
 ) -> io::Result<Incidents> {
-    record.keep();
+    record.flush_events();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
     let list = move || {

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
 
-use super::Planned;
+use super::PendingOperation;
 use crate::plan::ChildPath;
 use crate::record::waits::WaitReason;
 use crate::runtime::dispatcher::Dispatcher;
@@ -57,7 +57,7 @@ impl Dispatcher {
         &wanted - &in_use
     }
 
-    fn needed_by_work(&self, planned: &Planned, now: Time) -> Needed {
+    fn needed_by_work(&self, planned: &PendingOperation, now: Time) -> Needed {
         let mut needed = Needed::default();
 
         for &generation in &planned.protected {
@@ -103,8 +103,9 @@ impl Dispatcher {
     /// Returns the running dependencies of a generation that are being stopped by the operations
     /// that protect it.
     pub(super) fn stopping_dependencies(&self, generation: Gen) -> Vec<String> {
-        let has_begun =
-            |planned: &&Planned| planned.proceeding.is_some() || planned.proceeds_elsewhere();
+        let has_begun = |planned: &&PendingOperation| {
+            planned.proceeding.is_some() || planned.proceeds_elsewhere()
+        };
         let operations =
             self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
         let mut stops = operations.filter(has_begun).flat_map(|planned| &planned.stops).peekable();

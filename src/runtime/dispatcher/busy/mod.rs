@@ -35,7 +35,7 @@ use crate::record::state::Delayed;
 use crate::record::waits::OpenWait;
 use crate::runtime::probes::busy::{Operation, SavedOperations, SavedWait};
 use planned::Owner;
-pub(super) use planned::Planned;
+pub(super) use planned::PendingOperation;
 
 /// How many finished waits are kept for clients that reconnect.
 const KEPT_WAITS: usize = 16;
@@ -50,7 +50,7 @@ pub(super) struct BusyServices {
     /// The paths that have been found busy, each with the probe that did so.
     seen_busy: BTreeMap<Arc<str>, Probe>,
     drains: BTreeMap<Gen, drains::Drained>,
-    pub(super) operations: Vec<Planned>,
+    pub(super) operations: Vec<PendingOperation>,
     held: BTreeMap<Gen, signals::HeldSignal>,
     /// The first operation that each service delays.
     delays: BTreeMap<Gen, Delayed>,
@@ -84,8 +84,11 @@ impl BusyServices {
     }
 
     fn publish(&self) {
-        let open =
-            self.operations.iter().filter(|planned| planned.was_delayed).map(Planned::describe);
+        let open = self
+            .operations
+            .iter()
+            .filter(|planned| planned.was_delayed)
+            .map(PendingOperation::describe);
         let all: Vec<OpenWait> = open.chain(self.ended.iter().cloned()).collect();
 
         if *self.published.borrow() != all {

@@ -9,7 +9,7 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen, Time, Verb};
 
-use super::{Owner, Planned};
+use super::{Owner, PendingOperation};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::kinds::EventKind;
@@ -43,7 +43,7 @@ impl Dispatcher {
         for mut planned in std::mem::take(&mut self.busy.operations) {
             planned.awaited.clear();
             planned.remote.clear();
-            if let Owner::Absent(until) | Owner::Left(until) = planned.owner
+            if let Owner::PreviousDaemon(until) | Owner::Engine(until) = planned.owner
                 && now < until
             {
                 self.busy.wake_at(until);
@@ -72,14 +72,14 @@ impl Dispatcher {
         }
     }
 
-    fn reason_to_cancel(&self, planned: &Planned, now: Time) -> Option<Cancellation> {
+    fn reason_to_cancel(&self, planned: &PendingOperation, now: Time) -> Option<Cancellation> {
         let why = match (&planned.owner, &planned.interruption.operation) {
             (Owner::Peer, _) => None,
             _ if self.trees.shutdown != ShutdownState::NotRequested => {
                 return Some(Cancellation::Stopping);
             }
             (Owner::Task(updates), _) => updates.is_closed().then_some("it was cancelled"),
-            (Owner::Absent(until), _) => {
+            (Owner::PreviousDaemon(until), _) => {
                 (now >= *until).then_some("it was lost when the daemon was replaced")
             }
             (_, Operation::Roll(generation)) if !self.engine.is_roll_waiting(Gen(*generation)) => {
@@ -97,7 +97,11 @@ impl Dispatcher {
     }
 
     /// Reports that an operation does not take place. The caller has removed it.
-    pub(super) fn cancel_operation(&mut self, planned: &Planned, cancellation: Cancellation) {
+    pub(super) fn cancel_operation(
+        &mut self,
+        planned: &PendingOperation,
+        cancellation: Cancellation,
+    ) {
         let why = &cancellation.to_string();
         if planned.was_delayed {
             self.record.fact(cancelled(&planned.id, &planned.interruption, why));
@@ -106,7 +110,7 @@ impl Dispatcher {
         self.remember(planned, Some(why));
     }
 
-    fn finish_operation(&mut self, planned: &Planned) {
+    fn finish_operation(&mut self, planned: &PendingOperation) {
         let is_refused = planned.interruption.operation.is_command() && !self.has_begun(planned);
         self.remember(
             planned,
@@ -115,7 +119,7 @@ impl Dispatcher {
     }
 
     /// Keeps the end of an operation for a client that reconnects.
-    fn remember(&mut self, planned: &Planned, error: Option<&str>) {
+    fn remember(&mut self, planned: &PendingOperation, error: Option<&str>) {
         self.busy.has_changes = true;
         if planned.was_delayed {
             self.busy.ended.push(OpenWait {
@@ -130,7 +134,7 @@ impl Dispatcher {
     }
 
     /// Runs one step of a wait, and returns whether the operation may begin.
-    fn may_proceed(&mut self, planned: &mut Planned, now: Time) -> bool {
+    fn may_proceed(&mut self, planned: &mut PendingOperation, now: Time) -> bool {
         match planned.interruption.operation {
             Operation::Recycle(generation)
                 if self.engine.waits_for_pool(now, Gen(generation))
@@ -173,7 +177,7 @@ impl Dispatcher {
     }
 
     /// Finds what an operation would stop now, and whose work it would interrupt.
-    fn assess(&self, planned: &mut Planned) {
+    fn assess(&self, planned: &mut PendingOperation) {
         // A restart that the engine refuses interrupts nothing, so no service is drained or awaited
         // for it.
         let is_refused = self.is_refused(&planned.interruption);
@@ -191,7 +195,8 @@ impl Dispatcher {
         &self,
         interruption: Interruption,
     ) -> WaitPreview {
-        let mut planned = Planned::new(Some(String::new()), interruption, Owner::Dispatcher);
+        let mut planned =
+            PendingOperation::new(Some(String::new()), interruption, Owner::Dispatcher);
         self.assess(&mut planned);
 
         let busy = self.services_of(&planned).into_iter().filter(|service| service.is_busy);
@@ -235,7 +240,7 @@ impl Dispatcher {
 
     /// Returns the generations with `busy` that an operation stops, or whose running dependencies
     /// it stops.
-    fn interrupted_by(&self, planned: &Planned) -> BTreeSet<Gen> {
+    fn interrupted_by(&self, planned: &PendingOperation) -> BTreeSet<Gen> {
         // The other instances of a pool keep serving its dependents.
         if let Operation::Roll(generation) = planned.interruption.operation {
             return BTreeSet::from([Gen(generation)]);
@@ -261,7 +266,7 @@ impl Dispatcher {
         self.busy.generations().filter(|it| operation.awaits(it.0) && is_interrupted(it)).collect()
     }
 
-    fn services_of(&self, planned: &Planned) -> Vec<Service> {
+    fn services_of(&self, planned: &PendingOperation) -> Vec<Service> {
         // The signals of a shutdown never wait, so its services cannot take turns.
         if planned.interruption.operation == Operation::Shutdown {
             let protected =
@@ -303,7 +308,7 @@ impl Dispatcher {
     /// given up on.
     pub(super) fn report_step(
         &mut self,
-        planned: &mut Planned,
+        planned: &mut PendingOperation,
         services: &[Service],
         step: &Step,
         now: Time,
@@ -365,7 +370,7 @@ impl Dispatcher {
     /// Records that a service delays an operation, unless that has been recorded.
     pub(super) fn announce(
         &self,
-        planned: &mut Planned,
+        planned: &mut PendingOperation,
         service: &AwaitedService,
         generation: u64,
     ) {
@@ -397,7 +402,7 @@ impl Dispatcher {
 
     /// Tells the requester of an operation that is about to begin what its services' protection
     /// leaves open.
-    fn report_caveats(&self, planned: &Planned) {
+    fn report_caveats(&self, planned: &PendingOperation) {
         let Interruption { operation, path, .. } = &planned.interruption;
 
         for generation in &planned.protected {
@@ -435,7 +440,7 @@ impl Dispatcher {
     }
 
     /// Lets an operation begin.
-    fn proceed(&mut self, planned: &mut Planned, now: Time) {
+    fn proceed(&mut self, planned: &mut PendingOperation, now: Time) {
         self.report_caveats(planned);
         planned.send(Update::Over(Ok(())));
 
@@ -485,7 +490,7 @@ impl Dispatcher {
     }
 
     /// Returns whether an operation has begun to stop its services, or has nothing to stop.
-    pub(super) fn has_begun(&self, planned: &Planned) -> bool {
+    pub(super) fn has_begun(&self, planned: &PendingOperation) -> bool {
         let Some(proceeding) = &planned.proceeding else { return false };
         let is_untouched =
             |row: Row| row.state == State::Up && Some(row.generation.0) == proceeding.generation;
@@ -495,7 +500,7 @@ impl Dispatcher {
     }
 
     /// Returns whether an operation that was permitted is still under way.
-    fn continue_proceeding(&mut self, planned: &mut Planned, now: Time) -> bool {
+    fn continue_proceeding(&mut self, planned: &mut PendingOperation, now: Time) -> bool {
         let Some(proceeding) = &planned.proceeding else { return false };
 
         // An operation that hangs must not keep a service from its work for ever.
@@ -514,12 +519,12 @@ impl Dispatcher {
 
         let until = match &planned.owner {
             Owner::Task(updates) if !updates.is_closed() => return true,
-            Owner::Absent(until) if now < *until => return true,
+            Owner::PreviousDaemon(until) if now < *until => return true,
             // A failover group is still up while its dependents on other hosts stop.
             _ if self.directory.providing.is_leaving(&planned.interruption.path) => {
                 now + BEGIN_WITHIN
             }
-            Owner::Left(until) => *until,
+            Owner::Engine(until) => *until,
             _ if matches!(
                 planned.interruption.operation,
                 Operation::Handover | Operation::Roll(_)
@@ -529,7 +534,7 @@ impl Dispatcher {
             }
             _ => now,
         };
-        planned.owner = Owner::Left(until);
+        planned.owner = Owner::Engine(until);
         if now < until && !self.has_begun(planned) {
             self.busy.wake_at(until);
             return true;

@@ -7,7 +7,7 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
 
-use super::{Owner, Planned};
+use super::{Owner, PendingOperation};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
@@ -27,7 +27,7 @@ use crate::runtime::probes::busy::{Interruption, Operation, Update};
 /// etcd.
 const MAX_NAMED: usize = 32;
 
-impl Planned {
+impl PendingOperation {
     /// Returns the provider's node and its intent, if the external child at `path` has joined this
     /// operation.
     fn joined_by(&self, path: &str) -> Option<(&String, &Intent)> {
@@ -75,7 +75,7 @@ impl Dispatcher {
         stopping.map(|planned| planned.to_intent(node)).collect()
     }
 
-    pub(super) fn stops_provider(&self, planned: &Planned, path: &str) -> bool {
+    pub(super) fn stops_provider(&self, planned: &PendingOperation, path: &str) -> bool {
         // `stops` lacks completed one-shots, whose dependents restart when they run again.
         (planned.is_assessed || planned.proceeding.is_some())
             && self.stopped_by(&planned.interruption).iter().any(|stop| is_within(path, stop))
@@ -83,7 +83,7 @@ impl Dispatcher {
 
     /// Finds the services on other hosts that delay an operation, and reports the work that it cuts
     /// there.
-    pub(super) fn await_other_hosts(&mut self, planned: &mut Planned, now: Time) {
+    pub(super) fn await_other_hosts(&mut self, planned: &mut PendingOperation, now: Time) {
         let providing = &self.directory.providing;
         let unanswered = |path: &str, host: &str, until: u64| AwaitedService {
             path: printable(path),
@@ -258,12 +258,12 @@ impl Dispatcher {
                 // Each `max` counts from the request, even if this host joins late or for the
                 // second time.
                 let monotonic = Time(now.monotonic.0.saturating_sub(age));
-                let planned = Planned {
+                let planned = PendingOperation {
                     wait: Wait::new(monotonic),
                     requested: Moment { monotonic, wall: now.to_wall(monotonic) },
                     stops: self.stopped_by(&interruption),
                     is_hurried,
-                    ..Planned::new(Some(id), interruption, Owner::Peer)
+                    ..PendingOperation::new(Some(id), interruption, Owner::Peer)
                 };
                 self.busy.operations.push(planned);
             }

@@ -15,7 +15,7 @@ use crate::runtime::probes::busy::{
     Interruption, Operation, Proceeding, SavedWait, Update, Updates,
 };
 
-pub(in crate::runtime::dispatcher) struct Planned {
+pub(in crate::runtime::dispatcher) struct PendingOperation {
     pub id: String,
     pub interruption: Interruption,
     pub wait: Wait,
@@ -57,17 +57,21 @@ pub(in crate::runtime::dispatcher) enum Owner {
     /// Another host, which stops a provider of this one.
     Peer,
     /// The previous daemon. The operation is dropped unless it is requested again by this time.
-    Absent(Time),
+    PreviousDaemon(Time),
     /// Only the engine is still working on it. If its first stop has not begun by this time, none
     /// will.
-    Left(Time),
+    Engine(Time),
 }
 
-impl Planned {
-    pub(super) fn new(id: Option<String>, interruption: Interruption, owner: Owner) -> Planned {
+impl PendingOperation {
+    pub(super) fn new(
+        id: Option<String>,
+        interruption: Interruption,
+        owner: Owner,
+    ) -> PendingOperation {
         let requested = Moment::now();
 
-        Planned {
+        PendingOperation {
             id: id.unwrap_or_else(new_id),
             interruption,
             wait: Wait::new(requested.monotonic),
@@ -88,11 +92,11 @@ impl Planned {
         }
     }
 
-    pub(super) fn from_saved(saved: SavedWait, owner: Owner) -> Planned {
+    pub(super) fn from_saved(saved: SavedWait, owner: Owner) -> PendingOperation {
         let monotonic = saved.wait.since();
         let wall = saved.requested.unwrap_or_else(|| Moment::now().to_wall(monotonic));
 
-        Planned {
+        PendingOperation {
             wait: saved.wait,
             requested: Moment { monotonic, wall },
             stops: saved.proceeding.iter().flat_map(|it| it.stops.iter().cloned()).collect(),
@@ -100,7 +104,7 @@ impl Planned {
             protected: saved.protected.into_iter().map(Gen).collect(),
             was_delayed: !saved.is_unlisted,
             is_hurried: saved.is_hurried,
-            ..Planned::new(saved.id, saved.interruption, owner)
+            ..PendingOperation::new(saved.id, saved.interruption, owner)
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use woodward_engine::Gen;
 use woodward_engine::Input as EngineInput;
 
-use super::{BusyServices, Owner, Planned};
+use super::{BusyServices, Owner, PendingOperation};
 use crate::os::clock;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Event;
@@ -41,8 +41,8 @@ fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
 
 /// Returns whether the engine or the cluster will request this operation of the previous daemon
 /// again. Neither knows its ID.
-fn is_about_to_be_repeated(planned: &Planned) -> bool {
-    matches!(planned.owner, Owner::Absent(_))
+fn is_about_to_be_repeated(planned: &PendingOperation) -> bool {
+    matches!(planned.owner, Owner::PreviousDaemon(_))
         && matches!(planned.interruption.operation, Operation::Roll(_) | Operation::Handover)
 }
 
@@ -61,19 +61,24 @@ impl BusyServices {
                 Operation::Provider { .. } => Owner::Peer,
                 Operation::Recycle(_) => Owner::Dispatcher,
                 Operation::Remove | Operation::Apply { change: None, .. } => {
-                    Owner::Absent(clock::now())
+                    Owner::PreviousDaemon(clock::now())
                 }
-                _ => Owner::Absent(clock::now() + RESUME_WITHIN),
+                _ => Owner::PreviousDaemon(clock::now() + RESUME_WITHIN),
             };
-            self.operations.push(Planned::from_saved(saved, owner));
+            self.operations.push(PendingOperation::from_saved(saved, owner));
         }
         self.publish();
     }
 
     /// Adds an operation, or continues the one with this `id` or the same one of the previous
     /// daemon.
-    fn add(&mut self, interruption: Interruption, id: Option<&str>, owner: Owner) -> &mut Planned {
-        let is_same = |planned: &Planned| {
+    fn add(
+        &mut self,
+        interruption: Interruption,
+        id: Option<&str>,
+        owner: Owner,
+    ) -> &mut PendingOperation {
+        let is_same = |planned: &PendingOperation| {
             Some(&*planned.id) == id
                 || is_about_to_be_repeated(planned) && planned.interruption.repeats(&interruption)
         };
@@ -81,7 +86,11 @@ impl BusyServices {
 
         match self.operations.get_mut(at) {
             Some(planned) => planned.wait_again(interruption, owner),
-            None => self.operations.push(Planned::new(id.map(str::to_owned), interruption, owner)),
+            None => self.operations.push(PendingOperation::new(
+                id.map(str::to_owned),
+                interruption,
+                owner,
+            )),
         }
         self.has_changes = true;
         &mut self.operations[at]
@@ -89,7 +98,7 @@ impl BusyServices {
 
     /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in
     /// advance for the only instance of a template, which must not get another `max`.
-    fn apply_before(&self, step: &Interruption) -> Option<&Planned> {
+    fn apply_before(&self, step: &Interruption) -> Option<&PendingOperation> {
         let Operation::Roll(_) = step.operation else { return None };
 
         self.operations.iter().rfind(|planned| {
@@ -134,7 +143,7 @@ impl Dispatcher {
         }
 
         let is_new = self.busy.operations.iter().all(|planned| Some(&planned.id) != id.as_ref());
-        let is_superseded = |planned: &mut Planned| {
+        let is_superseded = |planned: &mut PendingOperation| {
             is_new && planned.can_cancel() && supersedes(&interruption, &planned.interruption)
         };
         let mut repeated = None;
@@ -177,7 +186,9 @@ impl Dispatcher {
         let mut operations = std::mem::take(&mut self.busy.operations);
         let mut resumed = Vec::new();
 
-        for planned in operations.iter_mut().filter(|it| matches!(it.owner, Owner::Absent(_))) {
+        for planned in
+            operations.iter_mut().filter(|it| matches!(it.owner, Owner::PreviousDaemon(_)))
+        {
             // The daemon may have died between permitting a command and carrying it out.
             if planned.was_delayed
                 && planned.interruption.operation.is_command()
@@ -198,7 +209,7 @@ impl Dispatcher {
     /// Cancels an operation or lets it go ahead, and returns what has become of it. `name` is its
     /// ID, or the failover group that it hands over.
     fn decide_wait(&mut self, name: &str, decision: Decision) -> Result<OpenWait, Failure> {
-        let is_named = |Planned { id, interruption, .. }: &Planned| {
+        let is_named = |PendingOperation { id, interruption, .. }: &PendingOperation| {
             id == name || interruption.operation == Operation::Handover && interruption.path == name
         };
         let at =
@@ -244,7 +255,8 @@ impl Dispatcher {
                     .hint("repeat the command in a few seconds"));
             }
             Decision::Cancel(why) => {
-                let planned = Planned { was_delayed: true, ..self.busy.operations.remove(at) };
+                let planned =
+                    PendingOperation { was_delayed: true, ..self.busy.operations.remove(at) };
                 self.cancel_operation(&planned, Cancellation::Because(why.clone()));
 
                 match planned.interruption.operation {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
 
-use super::Planned;
+use super::PendingOperation;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::kinds::EventKind;
@@ -34,7 +34,7 @@ pub(super) struct HeldSignal {
     until: Time,
 }
 
-impl Planned {
+impl PendingOperation {
     /// Returns whether the operation is expected to stop the service at `path` now.
     fn is_stopping(&self, path: &str) -> bool {
         let is_stopped = |path: &str| match &self.proceeding {
@@ -253,7 +253,7 @@ impl Dispatcher {
         &mut self,
         generation: Gen,
         held: &mut HeldSignal,
-        operations: &mut [Planned],
+        operations: &mut [PendingOperation],
         now: Time,
     ) -> bool {
         let Some(live) = self.live.get(&generation).filter(|live| live.worker.is_at_work()) else {

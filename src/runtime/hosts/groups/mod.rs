@@ -43,18 +43,22 @@ pub struct Token {
 
 /// A report about a group's tree, from the dispatcher to the cluster task.
 #[derive(Clone, Debug, PartialEq)]
-pub struct News {
+pub struct GroupUpdate {
     /// The name of the group.
     pub group: Arc<str>,
     /// The epoch of the activation, or 0 if the report does not belong to one.
     pub epoch: u64,
     /// The content of the report.
-    pub what: Happening,
+    pub what: GroupEvent,
 }
 
-/// The content of a [`News`] report.
+/// The name of [`GroupUpdate`] up to version 0.9.
+#[doc(hidden)]
+pub use GroupUpdate as News;
+
+/// The content of a [`GroupUpdate`] report.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Happening {
+pub enum GroupEvent {
     /// The whole tree is ready.
     Ready,
     /// A child of the tree was restarted.
@@ -80,6 +84,10 @@ pub enum Happening {
     Replanned,
 }
 
+/// The name of [`GroupEvent`] up to version 0.9.
+#[doc(hidden)]
+pub use GroupEvent as Happening;
+
 /// The state of the failover groups that the dispatcher and the cluster task share. It is cheap to
 /// clone. Use the default value if there is no cluster.
 #[derive(Clone, Default)]
@@ -88,7 +96,7 @@ pub struct Groups(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     node: String,
-    news: Option<UnboundedSender<News>>,
+    news: Option<UnboundedSender<GroupUpdate>>,
     tokens: Mutex<HashMap<Arc<str>, Token>>,
     /// The groups whose lease has expired since they were last activated.
     expired: Mutex<HashSet<Arc<str>>>,
@@ -115,7 +123,7 @@ impl Groups {
     /// lists the groups that an earlier daemon left running.
     pub fn new(
         node: &str,
-        news: UnboundedSender<News>,
+        news: UnboundedSender<GroupUpdate>,
         running: impl IntoIterator<Item = (Arc<str>, Token)>,
     ) -> Groups {
         let tokens = Mutex::new(running.into_iter().collect());
@@ -182,10 +190,10 @@ impl Groups {
     }
 
     /// Sends a report to the cluster task, if there is one.
-    pub(in crate::runtime) fn report(&self, group: &str, epoch: u64, what: Happening) {
+    pub(in crate::runtime) fn report(&self, group: &str, epoch: u64, what: GroupEvent) {
         if let Some(news) = &self.0.news {
             // If the cluster task is gone, the daemon is about to exit.
-            let _ = news.send(News { group: group.into(), epoch, what });
+            let _ = news.send(GroupUpdate { group: group.into(), epoch, what });
         }
     }
 
@@ -220,7 +228,7 @@ impl Handle {
         self.groups.0.arrivals.locked().insert(group.clone());
     }
 
-    /// Starts a group's tree with this fencing token. Its progress is reported as [`News`].
+    /// Starts a group's tree with this fencing token. Its progress is reported as [`GroupUpdate`].
     pub fn activate(&self, group: &Arc<str>, token: Token) {
         let epoch = token.epoch;
         self.groups.expired().remove(group);
@@ -234,7 +242,7 @@ impl Handle {
     }
 
     /// Stops the activation `epoch` of a group in order, or kills it at once with `kill`.
-    /// [`Happening::Ended`] is reported even if the tree had already terminated.
+    /// [`GroupEvent::Ended`] is reported even if the tree had already terminated.
     pub fn deactivate(&self, group: &Arc<str>, epoch: u64, kill: bool) {
         self.inbox.post(Input::Deactivate { group: group.clone(), epoch, kill });
     }

@@ -98,7 +98,7 @@ impl FileStamp {
         let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else {
             return FileStamp::MISSING;
         };
-        let age = clock::lasting().since(Time(ticks * 1000 / second));
+        let age = clock::boottime().since(Time(ticks * 1000 / second));
         let born = Duration::from_millis(clock::wall())
             .saturating_sub(age)
             .saturating_sub(TIMESTAMP_TOLERANCE);

@@ -44,7 +44,7 @@ use arc_swap::ArcSwap;
 use ractor::{ActorId, ActorRef, ActorRuntime};
 use tokio::net::unix::pipe;
 use tokio::task::AbortHandle;
-use woodward_engine::{Exit, Fate, Gen, Incident, Time};
+use woodward_engine::{Exit, FoundState, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
 use super::{StartError, Wake, Worker, WorkerEvent, commands};
@@ -427,11 +427,11 @@ impl WorkerState {
     }
 
     /// Returns how far the generation has come, for an engine that is rebuilt after a panic.
-    pub(in crate::runtime) fn fate(&self) -> Fate {
+    pub(in crate::runtime) fn fate(&self) -> FoundState {
         match self.lock().step {
-            Step::Opening | Step::BeforeStartHook(_) | Step::Launching => Fate::Starting,
-            Step::Serving | Step::Listening => Fate::Ready,
-            _ => Fate::Started,
+            Step::Opening | Step::BeforeStartHook(_) | Step::Launching => FoundState::Starting,
+            Step::Serving | Step::Listening => FoundState::Ready,
+            _ => FoundState::Started,
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use super::{Installed, Role};
 use crate::control::client::Client;
 use crate::control::hosts::gateway::create_directory;
-use crate::control::message::{Daemon, Found, Problem, Up};
+use crate::control::message::{ApiError, Daemon, Found, Up};
 use crate::control::places::Host;
 use crate::control::resolve;
 use crate::net::server::serve_client;
@@ -232,9 +232,9 @@ impl Trees {
         about
     }
 
-    fn answer(&self, address: &str, asked: &str) -> Result<Value, Problem> {
+    fn answer(&self, address: &str, asked: &str) -> Result<Value, ApiError> {
         let snapshot = || {
-            self.snapshot().map_err(|failure| Problem::with_code(Code::TryAgain, failure.message))
+            self.snapshot().map_err(|failure| ApiError::with_code(Code::TryAgain, failure.message))
         };
 
         Ok(match address {
@@ -260,12 +260,12 @@ impl Trees {
 
     /// Returns the error for a request that needs a daemon. Its code lets a client try the next
     /// daemon.
-    fn refusal(&self, path: &str) -> Problem {
+    fn refusal(&self, path: &str) -> ApiError {
         let Some((units, unit)) =
             self.installed.iter().find_map(|units| Some((units, units.unit_of(path)?)))
         else {
             let error = "cannot handle the request: native systemd units report only their status";
-            return Problem::with_code(Code::Usage, error)
+            return ApiError::with_code(Code::Usage, error)
                 .hint("use systemctl, journalctl or woodward logs");
         };
 
@@ -274,7 +274,7 @@ impl Trees {
         let error = format!(
             "cannot handle the request: {path} is a systemd unit, and reports only its status"
         );
-        Problem::with_code(Code::Usage, error)
+        ApiError::with_code(Code::Usage, error)
             .hint(format!("run systemctl{flag} status {unit} or journalctl{flag} -u {unit}"))
     }
 }
@@ -348,7 +348,7 @@ async fn answer(
 
     match spawn_blocking(move || trees.answer(&address, &asked)).await {
         Ok(answer) => answer.map(Json).into_response(),
-        Err(error) => Problem::with_code(Code::Failed, format!("cannot read the units: {error}"))
+        Err(error) => ApiError::with_code(Code::Failed, format!("cannot read the units: {error}"))
             .into_response(),
     }
 }

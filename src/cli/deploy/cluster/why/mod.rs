@@ -3,7 +3,7 @@
 
 use super::{Connection, as_json};
 use crate::control::client::routes;
-use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::cluster::status::{ClusterStatus, Part};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
@@ -118,7 +118,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
 /// Renders the explanation: a one-sentence answer, the events from cause to effect, the current
 /// state, and a line for each other node.
 pub fn page(
-    sheet: &Sheet,
+    status: &ClusterStatus,
     part: &Part,
     facts: &[FactLine],
     earlier: &[FactLine],
@@ -152,19 +152,19 @@ pub fn page(
 
     let known = facts.iter().any(|fact| fact.epoch() == Some(part.epoch));
     if !facts.is_empty() {
-        say("", &format!("events recorded on {}", sheet.node));
+        say("", &format!("events recorded on {}", status.node));
     }
 
     let others = [part.by.as_deref(), part.node.as_deref()];
     let mut others: Vec<&str> =
-        others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
+        others.into_iter().flatten().filter(|node| *node != status.node).collect();
     others.dedup();
-    if !known && !others.is_empty() && sheet.engine.is_none() {
+    if !known && !others.is_empty() && status.engine.is_none() {
         say(
             "",
             &format!(
                 "{} has not recorded this move: run this command on {}",
-                sheet.node,
+                status.node,
                 others.join(" or ")
             ),
         );
@@ -184,14 +184,14 @@ pub fn page(
         say(&front, &fact.text);
     }
 
-    say("now   ", &describe_current_state(sheet, part));
+    say("now   ", &describe_current_state(status, part));
     for candidate in part.candidates.iter().filter(|one| part.node.as_deref() != Some(&one.node)) {
         let mut why = candidate.why_not.join("; ");
         if let Some(avoided) = &candidate.avoided {
             why.push_str(&format!("; avoided for {} more", compact(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
-            _ if sheet.engine.is_some() => "eligible as far as Pacemaker has reported",
+            _ if status.engine.is_some() => "eligible as far as Pacemaker has reported",
             (_, Some(waits)) => &format!("eligible, but the group {waits}"),
             (Some(_), None) => "eligible, but the group already has a node",
             (None, None) => "eligible; the group is about to be assigned to a node",
@@ -199,7 +199,7 @@ pub fn page(
         say(&format!("not on {}: ", candidate.node), if why.is_empty() { able } else { &why });
     }
 
-    if sheet.engine.is_some() {
+    if status.engine.is_some() {
         say("", "for Pacemaker's scores and failures, run crm_simulate -Ls and crm_mon -1Af");
     }
     if !earlier.is_empty() {
@@ -213,35 +213,35 @@ pub fn page(
 }
 
 /// Describes the group's current state and the lease or heartbeat on which that knowledge rests.
-fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
+fn describe_current_state(status: &ClusterStatus, part: &Part) -> String {
     let mut parts = Vec::new();
     match (&part.node, part.phase.as_deref()) {
-        (Some(_), _) if sheet.engine.is_some() && why_not_running(sheet, part).is_some() => {
-            parts.extend(why_not_running(sheet, part));
+        (Some(_), _) if status.engine.is_some() && why_not_running(status, part).is_some() => {
+            parts.extend(why_not_running(status, part));
         }
-        (Some(_), _) if why_not_running(sheet, part).is_some() => {
+        (Some(_), _) if why_not_running(status, part).is_some() => {
             parts.push("not running, as far as this node knows".to_owned());
-            parts.extend(why_not_running(sheet, part));
+            parts.extend(why_not_running(status, part));
         }
         (Some(_), Some("active")) => {
-            let time = part.phase_since.map(|since| compact(sheet.at.saturating_sub(since)));
+            let time = part.phase_since.map(|since| compact(status.at.saturating_sub(since)));
             parts.push(time.map_or_else(|| "up".to_owned(), |time| format!("up for {time}")));
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),
         (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),
-        (None, _) if sheet.engine.is_some() && sheet.term.is_none() => {
+        (None, _) if status.engine.is_some() && status.term.is_none() => {
             parts.push("unknown".to_owned())
         }
         (None, _) => parts.push("down".to_owned()),
     }
 
     // Pacemaker has no leases, and reports no heartbeats.
-    if sheet.engine.is_none()
-        && let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node))
+    if status.engine.is_none()
+        && let Some(node) = part.node.as_deref().and_then(|node| status.node(node))
     {
         let term =
             node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
-        match (node.name == sheet.node, sheet.term, node.silent) {
+        match (node.name == status.node, status.term, node.silent) {
             (true, Some(own), _) => {
                 parts.push(format!(
                     "the lease ({term}) has {} left unless a heartbeat renews it",

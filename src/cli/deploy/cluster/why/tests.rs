@@ -26,13 +26,13 @@ fn recorded() -> Vec<FactLine> {
 
 #[test]
 fn events_begin_with_the_cause_and_earlier_moves_come_last() {
-    let sheet = degraded_cluster();
-    let part = sheet.group("acs").expect("it is there");
+    let status = degraded_cluster();
+    let part = status.group("acs").expect("it is there");
     let (facts, earlier) = select_events(part, &recorded());
     let kinds: Vec<&str> = facts.iter().map(|fact| fact.kind.as_str()).collect();
     assert_eq!(kinds, ["node_dead", "group_given", "group_starting", "group_active"]);
     assert_eq!(earlier.len(), 1);
-    insta::assert_snapshot!(page(&sheet, part, &facts, &earlier, |_| 0, Style::plain(true)), @r#"
+    insta::assert_snapshot!(page(&status, part, &facts, &earlier, |_| 0, Style::plain(true)), @r#"
     acs is on gas02: its node was dead: no heartbeat for 3s
       epoch 512, since 2026-11-21 03:09:08, decided by gas02
     events recorded on gas02
@@ -51,9 +51,9 @@ fn events_begin_with_the_cause_and_earlier_moves_come_last() {
 
 #[test]
 fn a_group_that_cannot_run_gets_a_reason_for_each_node() {
-    let sheet = degraded_cluster();
-    let part = sheet.group("integral").expect("it is there");
-    let text = page(&sheet, part, &[], &[], |_| 0, Style::plain(false));
+    let status = degraded_cluster();
+    let part = status.group("integral").expect("it is there");
+    let text = page(&status, part, &[], &[], |_| 0, Style::plain(false));
     assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");
     insta::assert_snapshot!(text, @r#"
     integral is on no node: no node is able to run it: gas01: sends no heartbeats;

@@ -8,7 +8,7 @@ use super::Change;
 use crate::plan::files;
 use crate::tree::packaged::DIGEST_VARIABLE;
 use crate::ui::style::{blanks, width};
-use crate::units::forecast::{Because, Fate, Model, What};
+use crate::units::forecast::{Because, Model, UnitChange, What};
 use crate::util::report::{Code, Failure};
 
 /// The predicted effect on one unit.
@@ -30,7 +30,7 @@ impl Change<'_> {
             out += &format!(", {} deploy", deploys.len());
         }
 
-        let is_covered = |fate: &Fate| {
+        let is_covered = |fate: &UnitChange| {
             fate.what == What::Reread && deploys.iter().any(|row| row.unit == fate.unit)
         };
         let mut rows: Vec<ChangeRow> = self
@@ -92,7 +92,7 @@ impl Change<'_> {
 
     /// Returns whether a running service has changed `keys` that systemd uses only when it starts
     /// the service.
-    fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
+    fn awaits_restart(&self, fate: &UnitChange, keys: &[String]) -> bool {
         // These helpers only decide about a start, so a running service does not miss them.
         let is_admission =
             |line: &str| [" units admit ", " units claim "].iter().any(|call| line.contains(call));
@@ -111,7 +111,7 @@ impl Change<'_> {
             })
     }
 
-    fn row(&self, fate: &Fate) -> ChangeRow {
+    fn row(&self, fate: &UnitChange) -> ChangeRow {
         let what = match fate.what {
             What::Stop => "stops",
             What::Restart => "restarts",
@@ -156,7 +156,7 @@ impl Change<'_> {
     }
 
     /// Returns the name under which a changed key is shown.
-    fn name_of<'k>(&self, fate: &Fate, key: &'k str) -> &'k str {
+    fn name_of<'k>(&self, fate: &UnitChange, key: &'k str) -> &'k str {
         let differs = |variable: &str| {
             let [old, new] = [&self.old, &self.new].map(|tree| {
                 let words = tree.model.unit(&fate.unit)?.words("Service", "Environment");

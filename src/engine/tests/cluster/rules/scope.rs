@@ -1,7 +1,7 @@
 //! Tests of large clusters, in which a node watches only some heartbeats.
 
 use crate::play::*;
-use woodward_engine::cluster::{Fact, Request, Sight};
+use woodward_engine::cluster::{Fact, HeartbeatStatus, Request};
 
 /// Returns a site of pairs in which `n00` and `n01` share `g00`, and so on. All watches have been
 /// narrowed.
@@ -18,7 +18,7 @@ fn site(nodes: usize) -> World {
     world
 }
 
-fn sight(world: &World, from: &str, of: &str) -> Sight {
+fn sight(world: &World, from: &str, of: &str) -> HeartbeatStatus {
     world.view(from).seen.iter().find(|(node, _)| **node == *of).expect("it is known").1
 }
 
@@ -78,10 +78,10 @@ fn one_read_tells_which_unwatched_nodes_are_alive() {
     world.read("n00");
     world.run(0);
     assert!(
-        matches!(sight(&world, "n00", "n07"), Sight::Silent { at } if at.0.abs_diff(died.0) <= 500)
+        matches!(sight(&world, "n00", "n07"), HeartbeatStatus::Silent { at } if at.0.abs_diff(died.0) <= 500)
     );
     assert!(
-        matches!(sight(&world, "n00", "n06"), Sight::Fresh { at } if world.now.since(at) <= ms(500))
+        matches!(sight(&world, "n00", "n06"), HeartbeatStatus::Fresh { at } if world.now.since(at) <= ms(500))
     );
 }
 

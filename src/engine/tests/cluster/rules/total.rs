@@ -3,7 +3,7 @@
 use crate::play::*;
 use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::register::{
-    Avoid, Member, Off, Owner, Pause, Probe, State, Why, Wish,
+    Avoid, Member, MoveRequest, Off, Owner, Pause, Probe, State, Why,
 };
 use woodward_engine::cluster::{
     Answer, Cluster, Config, Down, Effect, Epoch, Event, Fencing, Group, Key, Name, Request, Term,
@@ -92,7 +92,7 @@ impl Generator {
             5 | 6 => (Key::Owner(group), Value::Owner(owner)),
             7 => (Key::State(group), Value::State(state)),
             8 => (Key::Avoid(group, node), Value::Avoid(Avoid { why: "?".into(), since: 0 })),
-            9 => (Key::Move(group), Value::Move(Wish { to, order: by_ana() })),
+            9 => (Key::Move(group), Value::Move(MoveRequest { to, order: by_ana() })),
             10 => (Key::Probe(group), Value::Probe(Probe { node, epoch, result })),
             11 => (Key::Off(node), Value::Off(Off { order: by_ana(), term: Term(self.below(9)) })),
             12 => (

@@ -9,10 +9,10 @@ use woodward_engine::Time;
 use woodward_engine::cluster::register::{Order, Phase, Why};
 use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{
-    Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View,
+    Absence, Fenced, Fencing, Foreseen, Group, HeartbeatStatus, Key, Name, Timing, View,
 };
 
-use crate::cluster::looks::Look;
+use crate::cluster::fence_checks::FenceCheck;
 use crate::cluster::lookup::{node_of, sight};
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
@@ -21,7 +21,7 @@ use crate::util::sort::StableSort;
 
 /// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sheet {
+pub struct ClusterStatus {
     /// The cluster backend that places the groups, if it is not woodward: `pacemaker`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<String>,
@@ -53,11 +53,15 @@ pub struct Sheet {
     pub groups: Vec<Part>,
     /// The result of the last test of each fence agent.
     #[serde(default)]
-    pub agents: Vec<Look>,
+    pub agents: Vec<FenceCheck>,
     /// The nodes that differ from the others in settings that must match.
     #[serde(default)]
     pub differ: Vec<String>,
 }
+
+/// The name of [`ClusterStatus`] up to version 0.9.
+#[doc(hidden)]
+pub use ClusterStatus as Sheet;
 
 /// Why a node has no lease and may not run any group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,7 +183,7 @@ pub struct Part {
     /// The duration of the group's last stop.
     pub stop_took: Option<u64>,
     /// An operator's pending request to move the group.
-    pub wish: Option<Wish>,
+    pub wish: Option<MoveRequest>,
     /// The check of whether a preferred node could run the group, if one is in progress.
     pub probe: Option<Probe>,
     /// What must happen before another node can take the group over, as a clause.
@@ -196,13 +200,17 @@ pub struct Part {
 
 /// An operator's request to move a failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct MoveRequest {
     /// The target node, or `None` for any other node. It is `no node` for a request to stop the
     /// group.
     pub to: Option<String>,
     /// The operator who requested the move, and the reason.
     pub by: Word,
 }
+
+/// The name of [`MoveRequest`] up to version 0.9.
+#[doc(hidden)]
+pub use MoveRequest as Wish;
 
 /// A check, before a failback, of whether a node can run the group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -258,10 +266,10 @@ pub struct Foretold {
     pub start_took: Option<u64>,
 }
 
-impl Wish {
+impl MoveRequest {
     /// Returns whether this is a request to stop the group.
     pub(crate) fn is_stop(&self) -> bool {
-        self.to.as_deref() == Some(woodward_engine::cluster::register::Wish::NO_NODE)
+        self.to.as_deref() == Some(woodward_engine::cluster::register::MoveRequest::NO_NODE)
     }
 }
 
@@ -290,12 +298,12 @@ impl From<Seat> for Member {
     }
 }
 
-impl Sheet {
+impl ClusterStatus {
     /// Builds the status from a view. `now` is on the clock that the view uses, and `wall` is in
     /// milliseconds since the Unix epoch.
-    pub fn of(view: &View, cluster: &str, store: Vec<Seat>, now: Time, wall: u64) -> Sheet {
+    pub fn of(view: &View, cluster: &str, store: Vec<Seat>, now: Time, wall: u64) -> ClusterStatus {
         let left = |deadline: Time| ms(deadline.since(now));
-        Sheet {
+        ClusterStatus {
             engine: None,
             cluster: cluster.to_owned(),
             node: view.me.to_string(),
@@ -412,13 +420,13 @@ fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     match sight(view, name) {
         _ if *name == view.me && view.term.is_some() => (Seen::Alive, None),
         _ if *name == view.me => (Seen::Absent, None),
-        Sight::Fresh { at } if now.since(at) >= timing.wait.min(timing.beat * 10) => {
+        HeartbeatStatus::Fresh { at } if now.since(at) >= timing.wait.min(timing.beat * 10) => {
             (Seen::Silent, Some(ms(now.since(at))))
         }
-        Sight::Fresh { at } => (Seen::Alive, Some(ms(now.since(at)))),
-        Sight::Silent { at } => (Seen::Silent, Some(ms(now.since(at)))),
-        Sight::Fenced => (Seen::Fenced, None),
-        Sight::Absent => (Seen::Absent, None),
+        HeartbeatStatus::Fresh { at } => (Seen::Alive, Some(ms(now.since(at)))),
+        HeartbeatStatus::Silent { at } => (Seen::Silent, Some(ms(now.since(at)))),
+        HeartbeatStatus::Fenced => (Seen::Fenced, None),
+        HeartbeatStatus::Absent => (Seen::Absent, None),
     }
 }
 
@@ -543,7 +551,7 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         stop_took: state.and_then(|state| state.stop_took),
         wish: register
             .wish(name)
-            .map(|request| Wish { to: text(&request.to), by: Word::from(&request.order) }),
+            .map(|request| MoveRequest { to: text(&request.to), by: Word::from(&request.order) }),
         probe: register.probe(name).map(|probe| Probe {
             node: probe.node.to_string(),
             able: probe.result.as_ref().map(Result::is_ok),

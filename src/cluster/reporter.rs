@@ -18,7 +18,11 @@ use crate::util::sync::Locked;
 
 /// Reports the problems of the cluster. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Mail(Arc<Shared>);
+pub struct ProblemReporter(Arc<Shared>);
+
+/// The name of [`ProblemReporter`] up to version 0.9.
+#[doc(hidden)]
+pub use ProblemReporter as Mail;
 
 #[derive(Debug)]
 struct Shared {
@@ -28,23 +32,23 @@ struct Shared {
     problems: Mutex<(ClusterProblems, Survey)>,
 }
 
-impl Mail {
+impl ProblemReporter {
     /// Starts the delivery of alerts with these settings.
-    pub fn start(settings: Settings, os: Os) -> Result<Mail, String> {
-        let mail = Mail::new(settings, os)?;
+    pub fn start(settings: Settings, os: Os) -> Result<ProblemReporter, String> {
+        let reporter = ProblemReporter::new(settings, os)?;
         let (monitor, task) = Monitor::prepare();
-        task.start(mail.report_to(monitor), Options::default());
+        task.start(reporter.report_to(monitor), Options::default());
 
-        Ok(mail)
+        Ok(reporter)
     }
 
-    /// Sets up the channels. Nothing is reported before [`Mail::report_to`] is called.
-    pub(crate) fn new(settings: Settings, os: Os) -> Result<Mail, String> {
+    /// Sets up the channels. Nothing is reported before [`ProblemReporter::report_to`] is called.
+    pub(crate) fn new(settings: Settings, os: Os) -> Result<ProblemReporter, String> {
         let unknown = Survey { is_cluster_unknown: true, ..Survey::default() };
         let problems = Mutex::new((ClusterProblems::new(settings.node.as_str().into()), unknown));
         let post = Alerter::start(settings, os)?;
 
-        Ok(Mail(Arc::new(Shared { post, monitor: OnceLock::new(), problems })))
+        Ok(ProblemReporter(Arc::new(Shared { post, monitor: OnceLock::new(), problems })))
     }
 
     /// Chooses the monitor, and returns the channels for it.
@@ -61,7 +65,7 @@ impl Mail {
         }
     }
 
-    /// Like [`Mail::tell`], for a move that changes the release.
+    /// Like [`ProblemReporter::tell`], for a move that changes the release.
     pub(super) fn announce_release(&self, fact: &Fact, change: &ReleaseChange) {
         let failover = self.update(|problems| problems.read(fact));
         let alert = change.alert(failover, &self.0.problems.locked().0.sources);

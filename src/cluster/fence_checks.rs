@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use woodward_engine::Time;
-use woodward_engine::cluster::{Name, Sight, View};
+use woodward_engine::cluster::{HeartbeatStatus, Name, View};
 
 use super::{failovers, fence, fence_agents};
 use crate::os::{Os, clock};
@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The result of checking one fence agent for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct FenceCheck {
     /// The node that the agent would fence.
     pub node: String,
     /// The agent's name.
@@ -46,12 +46,16 @@ pub struct Look {
     pub fault: Option<String>,
 }
 
-/// Returns whether all agents of at least one level work. `looks` are about one node.
-pub(crate) fn can_fence(looks: &[Look]) -> bool {
+/// The name of [`FenceCheck`] up to version 0.9.
+#[doc(hidden)]
+pub use FenceCheck as Look;
+
+/// Returns whether all agents of at least one level work. `checks` are about one node.
+pub(crate) fn can_fence(checks: &[FenceCheck]) -> bool {
     let good = |level: usize| {
-        looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none())
+        checks.iter().filter(|check| check.level == level).all(|check| check.fault.is_none())
     };
-    looks.iter().any(|look| good(look.level))
+    checks.iter().any(|check| good(check.level))
 }
 
 /// Checks the fence agents and keeps the latest results. Cheap to clone.
@@ -62,7 +66,7 @@ pub(super) struct AgentChecks {
     record: Record,
     me: Name,
     view: Arc<ArcSwap<View>>,
-    last: Arc<ArcSwap<Vec<Look>>>,
+    last: Arc<ArcSwap<Vec<FenceCheck>>>,
 }
 
 /// The nodes and agents that the last round of checks covered, and the time of the next round.
@@ -103,10 +107,14 @@ impl AgentChecks {
 
     /// Returns the latest results for live nodes. A dead node is left out: the fencing itself
     /// reports on it, and it may have died during the check.
-    pub(super) fn latest_results(&self) -> Vec<Look> {
+    pub(super) fn latest_results(&self) -> Vec<FenceCheck> {
         let alive = self.live_peers();
-        let looks = self.last.load();
-        looks.iter().filter(|look| alive.iter().any(|node| **node == *look.node)).cloned().collect()
+        let checks = self.last.load();
+        checks
+            .iter()
+            .filter(|check| alive.iter().any(|node| **node == *check.node))
+            .cloned()
+            .collect()
     }
 
     /// Checks all agents periodically, forever.
@@ -117,7 +125,7 @@ impl AgentChecks {
             sleep(FIRST_CHECK).await;
             let nodes = self.live_peers();
             let agents = self.agents();
-            if self.latest_results().iter().any(|look| look.fault.is_some()) {
+            if self.latest_results().iter().any(|check| check.fault.is_some()) {
                 round.retry(clock::now(), *failing_since.get_or_insert_with(clock::now));
             } else {
                 failing_since = None;
@@ -147,20 +155,22 @@ impl AgentChecks {
         nodes.stable_sort();
         nodes.dedup();
         let beats = |node: &Name| {
-            view.seen.iter().any(|(of, sight)| of == node && matches!(sight, Sight::Fresh { .. }))
+            view.seen
+                .iter()
+                .any(|(of, sight)| of == node && matches!(sight, HeartbeatStatus::Fresh { .. }))
         };
         nodes.retain(|node| *node != self.me && beats(node));
         nodes
     }
 
     /// Checks all agents for `node` concurrently, and keeps the results if the node is a live peer.
-    pub(super) async fn check_node(&self, node: &str) -> Vec<Look> {
+    pub(super) async fn check_node(&self, node: &str) -> Vec<FenceCheck> {
         let agents = self.agents();
         let view = self.view.load_full();
         let beats = view
             .seen
             .iter()
-            .any(|(of, sight)| **of == *node && matches!(sight, Sight::Fresh { .. }));
+            .any(|(of, sight)| **of == *node && matches!(sight, HeartbeatStatus::Fresh { .. }));
         let beats = beats || *self.me == *node;
 
         let mut asked = Vec::new();
@@ -179,54 +189,56 @@ impl AgentChecks {
                         Ok(_) => None,
                         Err(why) => Some(why),
                     };
-                    Look { agent: fence::name(&agent).to_owned(), node, level: at + 1, on, fault }
+                    FenceCheck { agent: fence::name(&agent).to_owned(), node, level: at + 1, on, fault }
                 }));
             }
         }
 
-        let mut looks = Vec::new();
-        for look in asked {
-            looks.extend(look.await);
+        let mut checks = Vec::new();
+        for check in asked {
+            checks.extend(check.await);
         }
 
         if self.live_peers().iter().any(|peer| **peer == *node) {
-            self.record_changes(&looks);
-            let mut all: Vec<Look> =
-                self.last.load().iter().filter(|look| look.node != node).cloned().collect();
-            all.extend(looks.iter().cloned());
+            self.record_changes(&checks);
+            let mut all: Vec<FenceCheck> =
+                self.last.load().iter().filter(|check| check.node != node).cloned().collect();
+            all.extend(checks.iter().cloned());
             all.stable_sort_by(|one, other| one.node.cmp(&other.node));
             self.last.store(Arc::new(all));
         }
-        looks
+        checks
     }
 
     /// Logs an event for each result that has changed.
-    fn record_changes(&self, looks: &[Look]) {
-        for text in describe_changes(&self.last.load(), looks) {
+    fn record_changes(&self, checks: &[FenceCheck]) {
+        for text in describe_changes(&self.last.load(), checks) {
             self.record.note("", 0, "fence_agent", text);
-            self.record.keep();
+            self.record.flush_events();
         }
     }
 }
 
 /// Returns a sentence for each result that differs from `before`. Agents with the same name, as for
 /// two power supplies, are matched by position.
-fn describe_changes(before: &[Look], looks: &[Look]) -> Vec<String> {
-    let alike = |one: &Look, other: &Look| (&one.node, &one.agent) == (&other.node, &other.agent);
+fn describe_changes(before: &[FenceCheck], checks: &[FenceCheck]) -> Vec<String> {
+    let alike = |one: &FenceCheck, other: &FenceCheck| {
+        (&one.node, &one.agent) == (&other.node, &other.agent)
+    };
     let mut texts = Vec::new();
-    for (at, look) in looks.iter().enumerate() {
-        let nth = looks[..at].iter().filter(|other| alike(other, look)).count();
-        let known = before.iter().filter(|known| alike(known, look)).nth(nth);
-        match (&look.fault, known.and_then(|known| known.fault.as_ref())) {
+    for (at, check) in checks.iter().enumerate() {
+        let nth = checks[..at].iter().filter(|other| alike(other, check)).count();
+        let known = before.iter().filter(|known| alike(known, check)).nth(nth);
+        match (&check.fault, known.and_then(|known| known.fault.as_ref())) {
             (Some(fault), before) if Some(fault) != before => {
                 texts.push(format!(
                     "fence agent {} failed its check for {}: {fault}",
-                    look.agent, look.node
+                    check.agent, check.node
                 ));
             }
             (None, Some(_)) => texts.push(format!(
                 "fence agent {} passed its check for {} again",
-                look.agent, look.node
+                check.agent, check.node
             )),
             _ => {}
         }
@@ -240,14 +252,14 @@ mod tests {
 
     #[test]
     fn agents_with_the_same_name_are_each_reported_only_on_change() {
-        let look = |fault: Option<&str>| Look {
+        let check = |fault: Option<&str>| FenceCheck {
             node: "h2".to_owned(),
             agent: "fence_apc".to_owned(),
             level: 1,
             on: fault.is_none().then_some(true),
             fault: fault.map(str::to_owned),
         };
-        let (well, ill) = ([look(None), look(None)], [look(None), look(Some("no route"))]);
+        let (well, ill) = ([check(None), check(None)], [check(None), check(Some("no route"))]);
         assert_eq!(
             describe_changes(&well, &ill),
             ["fence agent fence_apc failed its check for h2: no route"]
