@@ -126,7 +126,9 @@ impl Tester {
 
         for ((transport, health), attempt) in self.transports.iter().zip(attempts) {
             let result = attempt.await;
-            result.iter().for_each(|result| health.note(result.as_ref().err()));
+            if let Ok(result) = &result {
+                health.note(result.as_ref().err());
+            }
             let (accepted, answer) = match result {
                 Ok(Ok(Receipt::Accepted(answer))) => (true, answer),
                 #[cfg(feature = "smtp")]

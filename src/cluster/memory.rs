@@ -206,7 +206,9 @@ impl Memory {
     pub(super) fn carry_orders_over(&self) {
         let entries =
             self.contents.orders.iter().map(|order| (order.key.clone(), order.value.clone()));
-        self.etcd.iter().for_each(|etcd| etcd.carry_over(entries.clone().collect()));
+        if let Some(etcd) = &self.etcd {
+            etcd.carry_over(entries.clone().collect());
+        }
     }
 
     /// Follows the cluster state. If etcd has been restored since the last call, returns what
@@ -294,7 +296,8 @@ impl Memory {
             *run = Run { identity, avoid: run.avoid, ..Run::default() };
         }
         if is_active_here(view, group) && !is_under_way && !has_failed {
-            (run.at, run.has_given_up) = (Some(clock::wall()), false);
+            run.at = Some(clock::wall());
+            run.has_given_up = false;
         }
 
         // Each change rewrites the membership record, so the owner publishes no time.

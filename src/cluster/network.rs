@@ -345,9 +345,9 @@ impl Network {
             group.bound = Some(renewals);
         }
         spawn(group.presence.clone().announce());
-        self.restore_all(&mut groups)
-            .iter()
-            .for_each(|(group, text)| tracing::warn!(%group, "{text}"));
+        for (group, text) in &self.restore_all(&mut groups) {
+            tracing::warn!(%group, "{text}");
+        }
         Ok(())
     }
 

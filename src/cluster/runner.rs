@@ -361,7 +361,9 @@ impl GroupRunner {
                     }
                 }
                 RunnerMessage::LeaseEnded => {
-                    (tree.step, self.pending_start, dependents) = (Step::LeaseEnded, None, None);
+                    tree.step = Step::LeaseEnded;
+                    self.pending_start = None;
+                    dependents = None;
                     self.context.dispatcher.deactivate(&self.group, tree.activated, true);
                 }
                 RunnerMessage::Tree(news) if news.epoch != tree.activated => {}

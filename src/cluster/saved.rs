@@ -98,7 +98,8 @@ impl SavedFile {
                 standbys.into_iter().map(|(node, address)| (Name::from(node), Name::from(address)));
             saved.standbys.insert(group.into(), standbys.collect());
         }
-        (saved.is_changing, saved.is_extended) = (json.changing, json.extended);
+        saved.is_changing = json.changing;
+        saved.is_extended = json.extended;
         saved.retained = json
             .retained
             .into_iter()

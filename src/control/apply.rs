@@ -43,7 +43,8 @@ pub(super) async fn apply<H: DaemonApi>(
     let remove = params.take("remove");
     let rollout = take_rollout(&mut params)?;
     let (mut terms, wait) = parse_terms(&peer, params)?;
-    (terms.rollback, terms.rollout) = (rollback, rollout);
+    terms.rollback = rollback;
+    terms.rollout = rollout;
 
     if rollback && !wait {
         return Err(usage(

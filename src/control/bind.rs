@@ -191,7 +191,9 @@ impl Listener {
         // not remove it.
         let mut previous =
             std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
-        previous.iter_mut().for_each(|guard| guard.socket.clear());
+        if let Some(guard) = &mut previous {
+            guard.socket.clear();
+        }
         if let Some(run) = self.run.as_ref().filter(|_| socket != old) {
             places::link_socket(run, Some(&socket));
         }

@@ -138,7 +138,9 @@ async fn merge_with_history(
             if lines.room == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
 
-        facts.iter().rev().for_each(|fact| lines.push(fact));
+        for fact in facts.iter().rev() {
+            lines.push(fact);
+        }
         Ok(lines.into_batch())
     });
     let joined =
@@ -341,7 +343,9 @@ struct Batch(Vec<u8>);
 impl Batch {
     fn of<T: Serialize>(items: &[Arc<T>]) -> Batch {
         let mut batch = Batch::default();
-        items.iter().for_each(|item| batch.push(&**item));
+        for item in items {
+            batch.push(&**item);
+        }
         batch
     }
 
@@ -349,7 +353,9 @@ impl Batch {
     fn into_array(self) -> Response {
         let Batch(mut text) = self;
         text.pop();
-        text.iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b',');
+        for byte in text.iter_mut().filter(|byte| **byte == b'\n') {
+            *byte = b',';
+        }
         text.insert(0, b'[');
         text.push(b']');
         raw_json(StatusCode::OK, text)

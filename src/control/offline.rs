@@ -267,7 +267,9 @@ fn kept_without_waiting(host: &Host, running: &[String]) -> BTreeMap<String, Kep
 /// Returns the rows of those trees that gave up, or whose woodward has died.
 pub fn failed<'a>(trees: impl IntoIterator<Item = &'a LastKnown>) -> Report {
     let mut failed = Report::default();
-    trees.into_iter().filter(|tree| tree.is_lost()).for_each(|tree| failed.extend(tree.report()));
+    for tree in trees.into_iter().filter(|tree| tree.is_lost()) {
+        failed.extend(tree.report());
+    }
     failed
 }
 
@@ -428,7 +430,9 @@ impl LastKnown {
         let mut parts = vec![Vec::new(); trees.len()];
         for fact in all {
             if fact.path.is_empty() {
-                parts.iter_mut().for_each(|part| part.push(fact.clone()));
+                for part in &mut parts {
+                    part.push(fact.clone());
+                }
             } else {
                 let whose = trees.iter().position(|tree| format::is_within(&fact.path, tree));
                 parts[whose.unwrap_or(0)].push(fact);

@@ -300,7 +300,9 @@ impl<H: DaemonApi> Relay<H> {
                     }
                     self.facts = self.facts.take().or(facts);
                 }
-                Update::Output(tree, lines) => drop(self.output.insert(tree, lines)),
+                Update::Output(tree, lines) => {
+                    self.output.insert(tree, lines);
+                }
                 Update::Finished(result) => break result,
             }
 
@@ -308,7 +310,8 @@ impl<H: DaemonApi> Relay<H> {
             update = next;
         };
 
-        (self.rolls_back, self.is_paused) = (false, false);
+        self.rolls_back = false;
+        self.is_paused = false;
         self.forward_queued_facts().await;
 
         let mut outcomes = match result {

@@ -234,7 +234,9 @@ impl<'a> ChildPlan<'a> {
             let external = self.worker.and_then(|worker| worker.external.as_deref());
             match external {
                 Some(external) => {
-                    external.condition().into_iter().for_each(|text| say("ready", text))
+                    if let Some(text) = external.condition() {
+                        say("ready", text);
+                    }
                 }
                 None => say("restart", restart_type_name(&child.restart)),
             }
@@ -284,7 +286,7 @@ impl<'a> ChildPlan<'a> {
             }
 
             if let Some(resources) = self.worker.map(|worker| &worker.resources) {
-                for limit in LIMITS.iter() {
+                for limit in &LIMITS {
                     let by_hand = set.iter().find(|(key, _)| key == limit.key);
                     let text = match (resources.text(limit.key), by_hand) {
                         (None, None) => continue,

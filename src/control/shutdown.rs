@@ -93,7 +93,9 @@ async fn wait_until_idle(
             () = sender.closed(), if is_attached => return Err(cancelled("its client has disconnected")),
         };
         match update {
-            Update::Event(event) => drop(sender.send(follow::json_line(&Step::Fact(event))).await),
+            Update::Event(event) => {
+                let _ = sender.send(follow::json_line(&Step::Fact(event))).await;
+            }
             Update::Over(Err(Cancellation::Because(why))) => return Err(cancelled(&why)),
             // Another shutdown may have begun meanwhile, which is what this one was waiting to do.
             Update::Over(Ok(()) | Err(Cancellation::Stopping)) => return Ok(()),

@@ -34,10 +34,9 @@ pub(crate) fn find(
     let starts = facts().filter(|fact| fact.started_pid().is_some());
     let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect_map();
     let mut writers: HashMap<&str, usize> = HashMap::new();
-    last_starts
-        .values()
-        .filter_map(|fact| Some(log_of(fact)?.0))
-        .for_each(|name| *writers.entry(name).or_default() += 1);
+    for name in last_starts.values().filter_map(|fact| Some(log_of(fact)?.0)) {
+        *writers.entry(name).or_default() += 1;
+    }
 
     let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
     let histories = host.kept(state);

@@ -121,7 +121,9 @@ pub fn warn_if_silent(client: &Client, what: &str) {
 /// Like [`warn_if_silent`], for a caller that already has the error.
 pub fn warn_about_silent(silent: Option<&ApiError>, what: &str) {
     let Some(silent) = silent else { return };
-    silent.error.lines().for_each(|error| print_stderr(format_args!("warning: {error}; {what}")));
+    for error in silent.error.lines() {
+        print_stderr(format_args!("warning: {error}; {what}"));
+    }
     if let Some(hint) = &silent.hint {
         print_stderr(format_args!("hint: {hint}"));
     }

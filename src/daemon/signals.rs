@@ -275,19 +275,20 @@ async fn apply_on_sighup(
         handle.changes().submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
     let result = match following.switched().await {
         Ok(forecasts) => {
-            forecasts
-                .iter()
-                .for_each(|it| print_stderr(format_args!("applied {}: {}", it.tree, it.count())));
+            for it in &forecasts {
+                print_stderr(format_args!("applied {}: {}", it.tree, it.count()));
+            }
             following.finished().await
         }
         Err(refusal) => Err(refusal),
     };
 
     match result {
-        Ok(outcomes) => outcomes
-            .iter()
-            .flat_map(|outcome| &outcome.failure)
-            .for_each(|it| print_stderr(&it.message)),
+        Ok(outcomes) => {
+            for it in outcomes.iter().flat_map(|outcome| &outcome.failure) {
+                print_stderr(&it.message);
+            }
+        }
         Err(refusal) => {
             let text = refusal.failure.message;
             print_stderr(&text);

@@ -148,7 +148,9 @@ pub(super) async fn load_initial_trees(
 
     let mut vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
     if let Some(earlier) = earlier.as_ref().filter(|_| running) {
-        vars.iter_mut().for_each(|vars| keep_log_suffix(vars, earlier));
+        for vars in &mut vars {
+            keep_log_suffix(vars, earlier);
+        }
     }
 
     let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
@@ -229,7 +231,9 @@ fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Ve
         );
     }
 
-    warnings.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
+    for text in &warnings {
+        print_stderr(format_args!("warning: {text}"));
+    }
     warnings
 }
 

@@ -65,7 +65,8 @@ pub(super) fn wait_for_actors(
                 let plan = &mut plans[worker.key.0 as usize];
                 let is_actor = plan.task && actors.iter().any(|name| is_named(&plan.path, name));
                 if is_actor && plan.ready.is_none() && !worker.oneshot {
-                    (plan.ready, worker.ready.probe) = (Some(Probe::Notify), true);
+                    plan.ready = Some(Probe::Notify);
+                    worker.ready.probe = true;
                 }
             }
         }

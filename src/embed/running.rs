@@ -535,7 +535,9 @@ impl Hosted {
         os.disconnect(over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the
         // program may start many trees.
-        handle.view().rows().for_each(|row| os.forget(&row.path));
+        for row in handle.view().rows() {
+            os.forget(&row.path);
+        }
         over
     }
 }

@@ -237,10 +237,15 @@ impl StopLedger {
     fn observe_root(&mut self, event: &Event) {
         match event.event_kind() {
             EventKind::Restart => self.is_restarting = true,
-            EventKind::Stopping => drop(self.is_ending.send_replace(!self.is_restarting)),
-            EventKind::TreeEnded => drop(self.is_ending.send_replace(true)),
+            EventKind::Stopping => {
+                self.is_ending.send_replace(!self.is_restarting);
+            }
+            EventKind::TreeEnded => {
+                self.is_ending.send_replace(true);
+            }
             EventKind::Starting => {
-                (self.is_restarting, self.gave_up) = (false, None);
+                self.is_restarting = false;
+                self.gave_up = None;
                 self.is_ending.send_replace(false);
             }
             _ => {}

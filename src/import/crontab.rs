@@ -138,7 +138,9 @@ fn import_text(
             }
         }
     }
-    unused.into_iter().for_each(|(name, place)| note_unused(&mut out, name, place));
+    for (name, place) in unused {
+        note_unused(&mut out, name, place);
+    }
 
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: the file has no jobs"));
@@ -147,7 +149,9 @@ fn import_text(
         return Err(wrong);
     }
 
-    root.children.iter_mut().zip(names::of_jobs(&commands)).for_each(|(job, name)| job.id = name);
+    for (job, name) in root.children.iter_mut().zip(names::of_jobs(&commands)) {
+        job.id = name;
+    }
     let mut differences = Vec::new();
     if lines.iter().any(|line| matches!(line, Line::Job(entry) if entry.times != "@reboot")) {
         differences.extend([
@@ -299,7 +303,9 @@ fn convert(
         },
     );
 
-    user.iter().for_each(|user| node.set("user", string(user)));
+    if let Some(user) = &user {
+        node.set("user", string(user));
+    }
     let home = variables.get("HOME").map(|home| (*home).to_owned()).or_else(|| match user {
         Some(user) => home_of(user).filter(|home| Path::new(home).is_dir()),
         None => asked.environment.get("HOME").cloned(),

@@ -113,7 +113,9 @@ fn normalize(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
         match part {
-            std::path::Component::ParentDir => drop(clean.pop()),
+            std::path::Component::ParentDir => {
+                clean.pop();
+            }
             std::path::Component::CurDir => {}
             part => clean.push(part),
         }

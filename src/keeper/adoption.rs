@@ -255,7 +255,8 @@ impl Keeper {
         }
         let _ = self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, data);
         entry.identity = ProcessIdentity::for_found(pid, &pidfd, &stat);
-        (entry.pid, entry.pidfd) = (pid, Some(pidfd));
+        entry.pid = pid;
+        entry.pidfd = Some(pidfd);
 
         self.table.set_state(slot, EntryState::Running);
         self.remove_from_fd_store(slot, generation);

@@ -208,7 +208,8 @@ impl Channel {
         self.orphans = composed.orphans;
         self.unanswered += u32::from(composed.ping);
         if was_live {
-            (self.ping_due, self.log_reader_changed) = (false, false);
+            self.ping_due = false;
+            self.log_reader_changed = false;
         }
     }
 }

@@ -274,7 +274,8 @@ unsafe fn write_own_pid(to: *mut u8) {
         let mut length = 0;
         let mut rest = left;
         while rest > 0 {
-            (rest, length) = (rest / 10, length + 1);
+            rest /= 10;
+            length += 1;
         }
         to.add(length).write(0);
         while length > 0 {

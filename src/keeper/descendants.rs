@@ -92,7 +92,9 @@ pub(crate) fn kill_marked(marks: &[Vec<u8>]) {
         if left.is_empty() {
             return;
         }
-        left.iter().for_each(|process| send_signal(process, libc::SIGKILL));
+        for process in &left {
+            send_signal(process, libc::SIGKILL);
+        }
         // Killed processes take a moment to exit, and longer on a busy machine.
         sys::sleep(Duration::from_millis(1 << walk));
     }
@@ -192,7 +194,9 @@ fn read_process(pid: i32) -> Option<Process> {
 fn parse_stat(pid: i32, stat: &str) -> Option<Process> {
     let mut fields = [""; 20];
     let values = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-    fields.iter_mut().zip(values).for_each(|(field, text)| *field = text);
+    for (field, text) in fields.iter_mut().zip(values) {
+        *field = text;
+    }
     let number = |n: usize| fields.get(n)?.parse::<u64>().ok();
     let state = fields[0];
     // If `main` has called pthread_exit(3), the process shows as a zombie while its other threads

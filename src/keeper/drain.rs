@@ -172,7 +172,7 @@ impl LogPipes {
     /// exited, closing them would lose its last output.
     pub fn hand_to_daemon(&mut self, now: u64) {
         let mut stale = Vec::new();
-        for log in self.logs.iter_mut() {
+        for log in &mut self.logs {
             if let Some(log) = log.take_if(|log| !log.registered) {
                 self.epoll.remove(log.fifo.as_raw_fd());
                 stale.push(log.fifo);

@@ -192,7 +192,8 @@ impl Image {
         head.stdin = self.stdin as u32;
         let ids = self.ids.clone().unwrap_or_default();
         head.groups = ids.groups.len() as u32;
-        (head.uid, head.gid) = (ids.uid, ids.gid);
+        head.uid = ids.uid;
+        head.gid = ids.gid;
         let tables = HEADER_SIZE
             + 8 * (self.arguments.len() + variables)
             + size_of::<Limit>() * self.limits.len()
@@ -233,7 +234,9 @@ impl Image {
         );
         let fields = [head.version, head.flags, head.program, head.directory, head.arguments];
         let rest = [head.environment, head.limits, head.groups, head.uid, head.gid, head.umask];
-        fields.iter().chain(&rest).for_each(|f| bytes.extend_from_slice(&f.to_ne_bytes()));
+        for f in fields.iter().chain(&rest) {
+            bytes.extend_from_slice(&f.to_ne_bytes());
+        }
         bytes.extend_from_slice(&head.nice.to_ne_bytes());
         bytes.extend_from_slice(&head.oom_score_adjust.to_ne_bytes());
         bytes.extend_from_slice(&head.stdin.to_ne_bytes());
@@ -241,17 +244,21 @@ impl Image {
             bytes.extend_from_slice(&u64::from(reserve(length)).to_ne_bytes());
         }
         for &(resource, soft, hard) in &self.limits {
-            [u64::from(resource), soft, hard]
-                .iter()
-                .for_each(|n| bytes.extend_from_slice(&n.to_ne_bytes()));
+            for n in &[u64::from(resource), soft, hard] {
+                bytes.extend_from_slice(&n.to_ne_bytes());
+            }
         }
-        ids.groups.iter().for_each(|g| bytes.extend_from_slice(&g.to_ne_bytes()));
+        for g in &ids.groups {
+            bytes.extend_from_slice(&g.to_ne_bytes());
+        }
         for text in single().chain(lists()) {
             bytes.extend_from_slice(text);
             bytes.push(0);
         }
         for (name, value) in more {
-            [name, b"=", value, &[0]].iter().for_each(|piece| bytes.extend_from_slice(piece));
+            for piece in &[name, b"=", value, &[0]] {
+                bytes.extend_from_slice(piece);
+            }
         }
         bytes
     }

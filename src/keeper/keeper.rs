@@ -312,7 +312,9 @@ impl Keeper {
             keeper.sync_fd_store(&stored);
         }
         if let Some(handed) = handed {
-            handed.held.into_iter().for_each(|(name, fd)| keeper.held.put(&name, fd));
+            for (name, fd) in handed.held {
+                keeper.held.put(&name, fd);
+            }
             for (slot, pipe, segment) in handed.logs {
                 // If this fails, the daemon reopens the pipe.
                 let _ = keeper.logs.put(slot, pipe, segment);
@@ -331,8 +333,9 @@ impl Keeper {
         let inherited = setup::prepare_process()?;
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         sys::move_above(&mut fd, start::first_fd_above_windows(slots));
-        door.iter_mut()
-            .for_each(|door| sys::move_above(door, start::first_fd_above_windows(slots)));
+        if let Some(door) = &mut door {
+            sys::move_above(door, start::first_fd_above_windows(slots));
+        }
         let mut keeper = Keeper::new(Starter::new(slots, inherited, true)?, slots)?;
         let signals = open_signalfd(false)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
@@ -340,7 +343,8 @@ impl Keeper {
         if let Some(door) = &door {
             keeper.epoll.add(door.as_raw_fd(), libc::EPOLLIN, RECONNECT_EVENT)?;
         }
-        (keeper.daemon.state, keeper.reconnect_socket) = (DaemonState::HostProgram, door);
+        keeper.daemon.state = DaemonState::HostProgram;
+        keeper.reconnect_socket = door;
         keeper.attach_host(fd)?;
         Ok(keeper)
     }
@@ -439,7 +443,9 @@ impl Keeper {
             self.start_queued(now);
             self.run_due_timers(now);
             self.send_reports();
-            self.reaped_pidfds.drain(..).for_each(|pidfd| self.epoll.remove(pidfd.as_raw_fd()));
+            for pidfd in self.reaped_pidfds.drain(..) {
+                self.epoll.remove(pidfd.as_raw_fd());
+            }
         }
     }
 

@@ -74,9 +74,13 @@ impl Keeper {
     /// Stores the configuration and the lock for a later handover.
     pub fn enable_replacement(&mut self, config: &Config, inherited: &Inherited, lock: File) {
         let mut items = HandoverRecords::default();
-        config.daemon.iter().for_each(|word| items.put(Tag::Daemon, 0, word.as_bytes()));
+        for word in &config.daemon {
+            items.put(Tag::Daemon, 0, word.as_bytes());
+        }
         items.put(Tag::State, 0, config.state.as_os_str().as_bytes());
-        config.notify.iter().for_each(|notify| items.put(Tag::Notify, 0, notify.as_bytes()));
+        if let Some(notify) = &config.notify {
+            items.put(Tag::Notify, 0, notify.as_bytes());
+        }
         items.put(Tag::Init, config.init.into(), b"");
         items.put(Tag::SoftFiles, inherited.files[0], b"");
         items.put(Tag::HardFiles, inherited.files[1], b"");
@@ -145,10 +149,9 @@ impl Keeper {
             numbers.push(fd);
         };
 
-        self.replace
-            .lock
-            .iter()
-            .for_each(|lock| keep(&mut items, Tag::Lock, lock.as_raw_fd(), b""));
+        if let Some(lock) = &self.replace.lock {
+            keep(&mut items, Tag::Lock, lock.as_raw_fd(), b"");
+        }
         for n in 0.. {
             let Some((name, fd)) = self.held.get(n) else { break };
             keep(&mut items, Tag::HeldDescriptors, fd.as_raw_fd(), name);
@@ -165,7 +168,9 @@ impl Keeper {
             }
             HandoverItem::Group(name, term, files) => {
                 items.put(Tag::Group, term, name);
-                files.iter().flatten().for_each(|&fd| keep(&mut items, Tag::GroupFile, fd, b""));
+                for &fd in files.iter().flatten() {
+                    keep(&mut items, Tag::GroupFile, fd, b"");
+                }
             }
             HandoverItem::Messages(messages) => items.put(Tag::Messages, 0, messages),
             HandoverItem::Watchdog(fd, timeout) => {
@@ -191,7 +196,9 @@ impl Keeper {
             all.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
         };
 
-        numbers.iter().for_each(|&fd| sys::close_on_exec(fd, false));
+        for &fd in &numbers {
+            sys::close_on_exec(fd, false);
+        }
         // SAFETY: the strings are NUL-terminated and the arrays are null-terminated. The process
         // has only one thread.
         unsafe {
@@ -210,7 +217,9 @@ impl Keeper {
         }
 
         let error = std::io::Error::last_os_error();
-        numbers.iter().for_each(|&fd| sys::close_on_exec(fd, true));
+        for &fd in &numbers {
+            sys::close_on_exec(fd, true);
+        }
         Err(error)
     }
 }
@@ -301,7 +310,9 @@ impl Handover {
     pub fn move_above(&mut self, least: RawFd) {
         let logs = self.logs.iter_mut().flat_map(|(_, pipe, segment)| [pipe, segment]);
         let held = self.held.iter_mut().map(|(_, fd)| fd).chain(logs);
-        held.chain(self.lease.descriptors()).for_each(|fd| sys::move_above(fd, least));
+        for fd in held.chain(self.lease.descriptors()) {
+            sys::move_above(fd, least);
+        }
     }
 }
 

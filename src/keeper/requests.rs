@@ -191,7 +191,8 @@ impl Keeper {
                 if let Some(entry) =
                     self.table.get_mut(slot).filter(|entry| entry.state() != EntryState::Waiting)
                 {
-                    (entry.image, entry.output) = (None, None);
+                    entry.image = None;
+                    entry.output = None;
                 }
             }
             Order::Ack { slot, generation } => {
@@ -266,7 +267,8 @@ impl Keeper {
             }
             return Ok(());
         }
-        (entry.generation, entry.pid) = (generation, 0);
+        entry.generation = generation;
+        entry.pid = 0;
         if entry.image.is_none() {
             // The slot has no image, because the descriptors of its definition were lost.
             self.table.set_state(slot, EntryState::Failed(NO_DESCRIPTORS));
@@ -315,7 +317,8 @@ impl Keeper {
             Order::Spawn { slot, generation, .. } => {
                 let entry = self.table.get_mut(slot).ok_or(())?;
                 if entry.state() == EntryState::Idle && generation > entry.generation {
-                    (entry.generation, entry.pid) = (generation, 0);
+                    entry.generation = generation;
+                    entry.pid = 0;
                     self.table.set_state(slot, EntryState::Failed(NO_DESCRIPTORS));
                 }
             }

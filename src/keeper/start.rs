@@ -434,7 +434,9 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
     };
 
     let mut offsets = image.strings().map(|o| o as usize);
-    offsets.by_ref().take(head.arguments as usize).for_each(|o| put(Some(o)));
+    for o in offsets.by_ref().take(head.arguments as usize) {
+        put(Some(o));
+    }
     put(None);
 
     let mut next = additions_at;
@@ -446,7 +448,9 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
         }
         next += text.len();
     }
-    offsets.for_each(|o| put(Some(o)));
+    for o in offsets {
+        put(Some(o));
+    }
     put(None);
 
     let at = |offset: usize| base.wrapping_add(offset);

@@ -90,7 +90,9 @@ pub(crate) fn kill_sessions<'i>(leaders: impl Iterator<Item = &'i ProcessIdentit
         if left.is_empty() {
             return;
         }
-        left.into_iter().for_each(|pid| sys::kill(pid, libc::SIGKILL, false));
+        for pid in left {
+            sys::kill(pid, libc::SIGKILL, false);
+        }
         // Killed processes take a moment to exit.
         sys::sleep(Duration::from_millis(1));
     }

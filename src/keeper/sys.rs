@@ -127,7 +127,9 @@ pub(crate) fn close_all_on_exec(least: RawFd) {
     let numbers = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> =
         numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    open.into_iter().filter(|&fd| fd >= least).for_each(|fd| close_on_exec(fd, true));
+    for fd in open.into_iter().filter(|&fd| fd >= least) {
+        close_on_exec(fd, true);
+    }
 }
 
 /// Renumbers a descriptor to `least` or above, if such a number is free.

@@ -233,7 +233,8 @@ impl Table {
             _ => {}
         }
         if entry.state == EntryState::Waiting && matches!(entry.image, Some(EntryImage::Once(_))) {
-            (entry.image, entry.output) = (None, None);
+            entry.image = None;
+            entry.output = None;
         }
         entry.state = state;
         self.save(slot);
@@ -278,11 +279,11 @@ impl Table {
     /// Switches to a new table file and saves all entries in it.
     pub fn save_all_to(&mut self, tab: TableFile) {
         self.file = Some(tab);
-        (0..self.entries.len() as u32).for_each(|slot| {
+        for slot in 0..self.entries.len() as u32 {
             if self.get(slot).is_some() {
                 self.save(slot);
             }
-        });
+        }
     }
 
     fn save(&mut self, slot: u32) {

@@ -161,7 +161,8 @@ pub(crate) mod real {
                 return expiry.min(ca.not_after);
             }
             let Some(next) = issuer(link, sent) else { break };
-            (link, expiry) = (next, expiry.min(next.not_after));
+            link = next;
+            expiry = expiry.min(next.not_after);
         }
 
         expiry

@@ -350,7 +350,8 @@ impl Container {
             cpu_affinity: Vec::new(),
             scheduling: Default::default(),
         };
-        (plan.sandbox, plan.working_directory) = (Sandbox::default(), None);
+        plan.sandbox = Sandbox::default();
+        plan.working_directory = None;
         plan.container = Some(Arc::new(self.clone()));
     }
 
@@ -391,9 +392,15 @@ impl Container {
             None if self.ports.is_empty() => flag("network", "host"),
             None => {}
         }
-        self.ports.iter().for_each(|port| flag("publish", port));
-        self.mounts.iter().for_each(|mount| flag("volume", mount));
-        self.environment.iter().for_each(|variable| flag("env", variable));
+        for port in &self.ports {
+            flag("publish", port);
+        }
+        for mount in &self.mounts {
+            flag("volume", mount);
+        }
+        for variable in &self.environment {
+            flag("env", variable);
+        }
 
         let Identity {
             user,
@@ -414,12 +421,18 @@ impl Container {
             (None, Some(group)) => flag("user", &format!("0:{group}")),
             (None, None) => {}
         }
-        supplementary_groups.iter().for_each(|group| flag("group-add", group));
-        umask.iter().for_each(|mask| flag("umask", &format!("{mask:04o}")));
-        oom_score_adjust.iter().for_each(|score| flag("oom-score-adj", &score.to_string()));
-        plan.working_directory
-            .iter()
-            .for_each(|directory| flag("workdir", &encoding::from_path(directory)));
+        for group in supplementary_groups {
+            flag("group-add", group);
+        }
+        if let Some(mask) = umask {
+            flag("umask", &format!("{mask:04o}"));
+        }
+        if let Some(score) = oom_score_adjust {
+            flag("oom-score-adj", &score.to_string());
+        }
+        if let Some(directory) = &plan.working_directory {
+            flag("workdir", &encoding::from_path(directory));
+        }
 
         let sandbox = &plan.sandbox;
         if sandbox.no_new_privileges {
@@ -429,10 +442,14 @@ impl Container {
             flag("cap-drop", "all");
             let names =
                 capabilities.iter().filter_map(|&number| CAPABILITIES.get(usize::from(number)));
-            names.for_each(|name| flag("cap-add", name));
+            for name in names {
+                flag("cap-add", name);
+            }
         }
         if sandbox.private_tmp {
-            ["/tmp", "/var/tmp"].iter().for_each(|directory| flag("tmpfs", directory));
+            for directory in &["/tmp", "/var/tmp"] {
+                flag("tmpfs", directory);
+            }
         }
         if self.read_only || sandbox.strict.is_some() {
             words.push("--read-only".to_owned());
@@ -460,7 +477,9 @@ pub(crate) fn keep_files(plan: &mut WorkerPlan) {
         .map(|(resource, soft, hard)| format!("{resource:?}={soft}:{hard}"));
     let flag = format!("{KEEP_FLAG}{}", limits.collect::<Vec<_>>().join(","));
     let starts = std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart);
-    starts.chain(plan.after_stop.first_mut()).for_each(|command| command.insert(2, flag.clone()));
+    for command in starts.chain(plan.after_stop.first_mut()) {
+        command.insert(2, flag.clone());
+    }
 }
 
 /// Returns how many of the leading arguments after `--` are for `contain` itself: the limits and

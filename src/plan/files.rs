@@ -133,7 +133,9 @@ pub(crate) fn normalize(path: &Path) -> PathBuf {
     for part in path.components() {
         match part {
             Component::CurDir => {}
-            Component::ParentDir if out.file_name().is_some() => drop(out.pop()),
+            Component::ParentDir if out.file_name().is_some() => {
+                out.pop();
+            }
             part => out.push(part),
         }
     }

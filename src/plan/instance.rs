@@ -68,7 +68,9 @@ fn substitute_arguments(
         {
             match args.iter().rev().find(|(given, _)| given == name) {
                 Some((_, value)) => out.push_str(value),
-                None => drop(missing.insert(name.to_owned())),
+                None => {
+                    missing.insert(name.to_owned());
+                }
             }
             used.insert(name.to_owned());
             rest = behind;
@@ -100,9 +102,13 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     plan.console.iter_mut().flat_map(|console| &mut console.stop_input).for_each(&mut *fill);
 
     if plan.environment.iter().any(|(_, value)| value.contains("${")) {
-        Arc::make_mut(&mut plan.environment).iter_mut().for_each(|(_, value)| fill(value));
+        for (_, value) in Arc::make_mut(&mut plan.environment).iter_mut() {
+            fill(value);
+        }
     }
-    plan.working_directory.iter_mut().chain(&mut plan.directories).for_each(|dir| path(dir, fill));
+    for dir in plan.working_directory.iter_mut().chain(&mut plan.directories) {
+        path(dir, fill);
+    }
 
     let identity = &mut plan.identity;
     let log_file = &mut plan.log_file;
@@ -119,13 +125,13 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         }
     }
 
-    plan.credentials.iter_mut().for_each(|(_, source)| path(source, fill));
+    for (_, source) in &mut plan.credentials {
+        path(source, fill);
+    }
     let sandbox = &mut plan.sandbox;
-    sandbox
-        .read_only_paths
-        .iter_mut()
-        .chain(sandbox.strict.iter_mut().flatten())
-        .for_each(|dir| path(dir, fill));
+    for dir in sandbox.read_only_paths.iter_mut().chain(sandbox.strict.iter_mut().flatten()) {
+        path(dir, fill);
+    }
 
     for listen in &mut plan.listen {
         listen.user.iter_mut().chain(&mut listen.group).for_each(&mut *fill);
@@ -143,8 +149,12 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     for options in
         plan.probe_options.iter_mut().flat_map(|options| [&mut options.ready, &mut options.health])
     {
-        options.headers.iter_mut().for_each(|(_, value)| fill(value));
-        options.ca_file.iter_mut().for_each(|file| path(file, fill));
+        for (_, value) in &mut options.headers {
+            fill(value);
+        }
+        if let Some(file) = &mut options.ca_file {
+            path(file, fill);
+        }
     }
 
     if let Some(Reload::Command(command)) = &mut plan.reload {

@@ -232,7 +232,9 @@ fn in_start_order(before: &[Vec<usize>]) -> Vec<usize> {
     let mut left: Vec<usize> = before.iter().map(Vec::len).collect();
     let mut behind = vec![Vec::new(); before.len()];
     for (at, from) in before.iter().enumerate() {
-        from.iter().for_each(|from| behind[*from].push(at));
+        for from in from {
+            behind[*from].push(at);
+        }
     }
     let mut order: Vec<usize> = (0..before.len()).filter(|at| left[*at] == 0).collect();
     let mut next = 0;

@@ -143,10 +143,14 @@ impl Graph {
     /// Returns for each step whether it waits for ever.
     fn blocked(&self) -> Vec<bool> {
         let mut missing: Vec<usize> = self.needs.iter().map(Vec::len).collect();
-        self.providers.values().for_each(|&step| missing[step] = 1);
+        for &step in self.providers.values() {
+            missing[step] = 1;
+        }
         let mut needed_by = vec![Vec::new(); self.needs.len()];
         for (step, needs) in self.needs.iter().enumerate() {
-            needs.iter().for_each(|&need| needed_by[need].push(step));
+            for &need in needs {
+                needed_by[need].push(step);
+            }
         }
         let mut done: Vec<usize> = (0..missing.len()).filter(|&step| missing[step] == 0).collect();
         while let Some(step) = done.pop() {

@@ -617,7 +617,9 @@ impl Record {
     /// Saves the times of the last lines for the daemon that replaces this one.
     pub(crate) fn save_line_times(&self) {
         let mut times = LineTimes::default();
-        self.0.streams.locked().by_path.iter().for_each(|(pipe, source)| times.add(pipe, source));
+        for (pipe, source) in &self.0.streams.locked().by_path {
+            times.add(pipe, source);
+        }
         times.save(&self.0.places.run);
     }
 

@@ -384,10 +384,9 @@ impl Faults {
         let Some(file) = &self.0.file else { return Ok(()) };
         let table = self.lock();
         let mut text = String::new();
-        table
-            .paused
-            .iter()
-            .for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
+        for (path, generation) in &table.paused {
+            text += &format!("{path} {generation}\n");
+        }
         atomic_file::replace_unsynced(file, text, atomic_file::ORDINARY)
     }
 

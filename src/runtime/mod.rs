@@ -411,7 +411,9 @@ impl Handle {
     /// to stop at once in that user's name.
     pub fn end(&self, who: Option<Who>) {
         self.update_directory(hosts::directory::Update::ShutdownRequested);
-        who.into_iter().for_each(|who| self.shut_down(who));
+        if let Some(who) = who {
+            self.shut_down(who);
+        }
         self.own_stop_signals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let keeper = nix::unistd::Pid::from_raw(self.os.keeper());
         // If the keeper is already gone, this daemon exits anyway.

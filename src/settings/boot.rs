@@ -85,7 +85,9 @@ pub(crate) fn environment(entries: &[PathBuf]) -> Environment {
         match all.get_mut(&name) {
             Some(path) if name == "PATH" => *path = join_search_paths(path, &value),
             Some(_) => {}
-            None => drop(all.insert(name, value)),
+            None => {
+                all.insert(name, value);
+            }
         }
     }
     all

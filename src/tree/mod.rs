@@ -180,7 +180,8 @@ pub(crate) fn read_for_apply(path: &Path, options: &Options) -> (Reading, TreeKe
 /// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
 pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
     let mut vars = Variables::default();
-    (vars.has_tasks, vars.is_embedded) = (true, true);
+    vars.has_tasks = true;
+    vars.is_embedded = true;
     read_with(vars, path, options, Record::Nothing).0
 }
 
@@ -294,11 +295,13 @@ fn read_with(
         secrets.extend(text.filter(|text| text.len() >= 4));
     }
 
-    diagnostics
-        .iter_mut()
-        .for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
+    for diagnostic in &mut diagnostics {
+        diagnostic.message = hide(&secrets, &diagnostic.message);
+    }
     diagnostics.iter_mut().for_each(offer_to_discard_overrides);
-    known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
+    for known in &mut known {
+        known.value = hide(&secrets, &known.value);
+    }
     syntax::written_keys::hide_secrets(&mut written, &secrets);
 
     let keys =
@@ -542,11 +545,15 @@ fn plan_root(
         service::contained::reject_docker_in_failover(reader, tree);
         failover::warn_about_lasting_steps(&mut reader.vars.report, tree, &reader.workers);
         let failsafe = failover::is_failsafe(&settings);
-        reader.workers.iter_mut().for_each(|worker| worker.failsafe = failsafe);
+        for worker in &mut reader.workers {
+            worker.failsafe = failsafe;
+        }
     }
 
     let has_mounts = reader.workers.iter().any(|worker| worker.mount.is_some());
-    reader.workers.iter_mut().for_each(|worker| worker.tree_has_mounts = has_mounts);
+    for worker in &mut reader.workers {
+        worker.tree_has_mounts = has_mounts;
+    }
     reader.mount_keys.check(&mut reader.vars.report, &root, &reader.workers, failover.as_ref());
 
     let seed = jitter_seed(&[&id, &options.host]);

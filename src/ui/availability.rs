@@ -134,7 +134,9 @@ fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String
             share.times,
             lines.next().unwrap_or_default()
         ));
-        lines.for_each(|line| out.push_str(&format!("{:>16}{line}\n", "")));
+        for line in lines {
+            out.push_str(&format!("{:>16}{line}\n", ""));
+        }
     }
     if shares.len() > MAX_CAUSES {
         out.push_str(&format!(

@@ -65,7 +65,9 @@ impl Names {
     ) -> Names {
         let mut taken: BTreeMap<String, usize> = BTreeMap::new();
         let paths = supervisors.chain(workers);
-        paths.clone().for_each(|path| *taken.entry(stem(prefix, path)).or_default() += 1);
+        for path in paths.clone() {
+            *taken.entry(stem(prefix, path)).or_default() += 1;
+        }
         let auxiliary: BTreeSet<String> = paths
             .clone()
             .flat_map(|path| {

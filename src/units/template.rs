@@ -365,14 +365,17 @@ fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String
                 choices.push((i, j, out.len()));
             }
             let c = c.unwrap_or_default();
-            (i, j) = (i + c.len_utf8(), j + c.len_utf8());
+            i += c.len_utf8();
+            j += c.len_utf8();
             out.push(c);
         } else if both {
-            (i, j) = (i + a.len(), j + b.len());
+            i += a.len();
+            j += b.len();
             out.push_str("%i");
         } else {
             let (back_i, back_j, length) = choices.pop()?;
-            (i, j) = (back_i + a.len(), back_j + b.len());
+            i = back_i + a.len();
+            j = back_j + b.len();
             out.truncate(length);
             out.push_str("%i");
         }

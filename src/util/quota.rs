@@ -45,7 +45,9 @@ impl<K: Ord> Drop for Ticket<K> {
         let mut counts = self.quota.0.locked();
         match counts.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.remove(&self.key)),
+            _ => {
+                counts.remove(&self.key);
+            }
         }
     }
 }

@@ -192,8 +192,11 @@ impl Tree {
         for row in
             rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked))
         {
-            (row.state, row.since) = (State::Stopped, rfc3339(end.at));
-            (row.pid, row.next, row.health) = (None, None, None);
+            row.state = State::Stopped;
+            row.since = rfc3339(end.at);
+            row.pid = None;
+            row.next = None;
+            row.health = None;
             *row = ChildState::new(Row { reason: None, ..row.row.clone() });
         }
         rows[0].set_cause(condition::tree_failure(end));

@@ -229,7 +229,9 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
     let at = lines.iter().position(|line| is_of(line));
     match (at, line) {
         (Some(at), Some(line)) => lines[at] = line,
-        (Some(at), None) => drop(lines.remove(at)),
+        (Some(at), None) => {
+            lines.remove(at);
+        }
         (None, Some(line)) => lines.push(line),
         (None, None) => return Ok(false),
     }

@@ -207,7 +207,9 @@ impl EventReader {
                 self.failed_runs.remove(path);
                 self.has_caught_up.extend(self.behind.remove(path).map(|_| path.clone()));
             }
-            EventKind::ProblemOpened => drop(self.failed_runs.remove(path)),
+            EventKind::ProblemOpened => {
+                self.failed_runs.remove(path);
+            }
             EventKind::TreeEnded => {
                 let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
                 self.lost_runs.extend(
@@ -297,7 +299,9 @@ impl EventReader {
                 self.lost_runs.clear();
                 self.cut_runs.clear();
             }
-            EventKind::Starting => drop(self.ended.remove(path)),
+            EventKind::Starting => {
+                self.ended.remove(path);
+            }
             EventKind::TreeEnded => {
                 let fault = |cause| {
                     RowFault::new(
@@ -322,10 +326,18 @@ impl EventReader {
             EventKind::NotKept => {
                 drop(self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone()))
             }
-            EventKind::HistoryBack => drop(self.unwritable.remove(&key(ProblemKind::HistoryLost))),
-            EventKind::JournalBack => drop(self.unwritable.remove(&key(ProblemKind::JournalLost))),
-            EventKind::OutputBack => drop(self.unwritable.remove(&key(ProblemKind::OutputLost))),
-            EventKind::KeptAgain => drop(self.unwritable.remove(&key(ProblemKind::NotKept))),
+            EventKind::HistoryBack => {
+                self.unwritable.remove(&key(ProblemKind::HistoryLost));
+            }
+            EventKind::JournalBack => {
+                self.unwritable.remove(&key(ProblemKind::JournalLost));
+            }
+            EventKind::OutputBack => {
+                self.unwritable.remove(&key(ProblemKind::OutputLost));
+            }
+            EventKind::KeptAgain => {
+                self.unwritable.remove(&key(ProblemKind::NotKept));
+            }
             _ => {}
         }
     }
@@ -412,9 +424,9 @@ impl EventReader {
 
         // One problem stands for all subjects of a kind, so it must name the risk of each.
         let mut by_kind = BTreeMap::<_, Vec<&str>>::new();
-        self.unwritable
-            .iter()
-            .for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
+        for ((kind, _), text) in &self.unwritable {
+            by_kind.entry(kind).or_default().push(text);
+        }
         let unwritable = by_kind
             .into_iter()
             .map(|(kind, texts)| RowFault::new("", kind.clone(), false, join_causes(&texts)));

@@ -443,7 +443,9 @@ impl AlertLedger {
             return None;
         }
 
-        items.iter().filter(|item| item.is_news()).for_each(|item| self.owe(&item.key));
+        for item in items.iter().filter(|item| item.is_news()) {
+            self.owe(&item.key);
+        }
         items.stable_sort_by_key(|item| {
             let is_active = item.problem.phase == Phase::Active;
             let is_give_up = item.problem.label.current_kind().is_give_up();

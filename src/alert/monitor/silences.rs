@@ -82,7 +82,9 @@ impl Silences {
             tracker.is_open(key)
                 || tracker.unconfirmed.iter().any(|problem| problem.fault.key() == key)
         };
-        self.0.values_mut().for_each(|timed| timed.known.retain(|key, _| is_listed(key)));
+        for timed in self.0.values_mut() {
+            timed.known.retain(|key, _| is_listed(key));
+        }
 
         self.remove(|timed| timed.silence.acknowledgement && timed.known.is_empty())
     }

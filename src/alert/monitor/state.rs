@@ -39,7 +39,9 @@ pub(super) struct State {
 impl State {
     /// Updates the problems. Returns the name of a channel for each event that it will never get.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) -> Vec<String> {
-        self.ledgers.values_mut().for_each(|ledger| ledger.is_last = is_last);
+        for ledger in self.ledgers.values_mut() {
+            ledger.is_last = is_last;
+        }
         let mut survey = Cow::Borrowed(survey);
         if let Some(fault) = self.failing_channels(now) {
             survey.to_mut().faults.push(fault);

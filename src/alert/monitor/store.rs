@@ -38,14 +38,18 @@ impl Store {
             Vec::from_iter(store.durable.read_copy::<State>(&Data::Alerts, &store.in_run));
         if let Some(file) = &store.on_disk {
             match read_from_disk(file.clone()).await {
-                Ok(state) => drop(copies.splice(..0, state)),
+                Ok(state) => {
+                    copies.splice(..0, state);
+                }
                 Err(error) if hang::is_unanswered(&error) && !copies.is_empty() => {}
                 Err(error) => store.durable.report_unreadable(&Data::Alerts, file, &error),
             }
         }
 
         let state = copies.into_iter().max_by_key(|state| state.now);
-        state.iter().for_each(|state| store.save(state));
+        if let Some(state) = &state {
+            store.save(state);
+        }
         (store, state.unwrap_or_default())
     }
 

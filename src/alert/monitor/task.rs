@@ -94,7 +94,7 @@ pub(super) async fn run(
         tokio::select! {
             input = inputs.recv() => match input {
                 None | Some(Input::Finish) => break,
-                Some(Input::List(reply)) => drop(reply.send(task.list())),
+                Some(Input::List(reply)) => { let _ = reply.send(task.list()); }
                 Some(Input::Silence { path, lasts, who, reply }) => task.silence(path, lasts, &who, reply),
                 Some(Input::Cluster(survey)) => {
                     task.cluster = survey;
@@ -211,9 +211,9 @@ impl Task {
 
         if let Some(runtime) = self.runtime.as_ref().filter(|_| !list.problems.is_empty()) {
             let runbooks = runtime.runbooks();
-            list.problems
-                .iter_mut()
-                .for_each(|entry| entry.runbook = runbooks.get(&entry.root).cloned());
+            for entry in &mut list.problems {
+                entry.runbook = runbooks.get(&entry.root).cloned();
+            }
         }
 
         list
@@ -222,7 +222,9 @@ impl Task {
     /// Reads `first` and the events that are waiting behind it.
     fn read_events(&mut self, first: Option<Arc<FactLine>>) {
         let now = self.now();
-        first.iter().for_each(|event| self.events.read(event, now, &mut self.state.tracker));
+        if let Some(event) = &first {
+            self.events.read(event, now, &mut self.state.tracker);
+        }
 
         while let Some(subscription) = &mut self.subscription {
             match subscription.try_recv() {
@@ -300,7 +302,9 @@ impl Task {
                 .retain(|fault| !is_within(&fault.path, group) || is_standby && is_invalid(fault));
 
             let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
-            within.for_each(|(_, condition)| *condition = Condition::Stopped);
+            for (_, condition) in within {
+                *condition = Condition::Stopped;
+            }
         }
 
         survey.faults.extend(super::failed_release::finding(runtime));
@@ -461,7 +465,9 @@ impl Task {
     fn save(&mut self) {
         self.state.now = self.now();
         self.state.wall = clock::wall();
-        self.store.iter().for_each(|store| store.save(&self.state));
+        if let Some(store) = &self.store {
+            store.save(&self.state);
+        }
     }
 
     fn send(&mut self, is_last: bool) {

@@ -602,7 +602,9 @@ impl Tracker {
             problem.last_critical = now;
             problem.inherited_uptime = problem.inherited_uptime.max(problem.fault.uptime_needed);
         }
-        self.signs.values_mut().for_each(|signs| signs.active_since = None);
+        for signs in self.signs.values_mut() {
+            signs.active_since = None;
+        }
     }
 
     /// Adds to a survey whether the root causes of the open problems work again. `row` finds a

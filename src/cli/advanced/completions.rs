@@ -166,7 +166,8 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
                 socket = if word == "--socket" { Some(value) } else { socket };
             }
         } else if let Some(below) = command.find_subcommand(word) {
-            (command, depth) = (below, depth + 1);
+            command = below;
+            depth += 1;
         } else {
             operands += 1;
         }

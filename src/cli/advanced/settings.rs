@@ -62,13 +62,17 @@ fn print(args: &Args) -> Result<Code, Failure> {
     here.said = here.said.into_iter().map(Setting::masked).collect();
 
     let alerts = alerts::disable_invalid(&mut here.settings);
-    alerts.iter().for_each(|why| report::print_stderr(format_args!("warning: {why}")));
+    for why in &alerts {
+        report::print_stderr(format_args!("warning: {why}"));
+    }
     let code = if alerts.is_empty() && here.ignored().next().is_none() {
         Code::Done
     } else {
         Code::Config
     };
-    here.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
+    for doubt in &here.doubtful {
+        report::print_stderr(format_args!("warning: {doubt}"));
+    }
 
     let sheets = match args.target.client() {
         Ok(client) => {

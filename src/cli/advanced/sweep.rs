@@ -70,7 +70,9 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         host().has_sessions() && args.state.is_none(),
         &format!("sweep {name}"),
     )?;
-    ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
+    if let Some(ids) = &ids {
+        announce_other_trees(&places.run, ids);
+    }
     match terminate_leftovers(&places.run, args.within)? {
         0 => {}
         count => {

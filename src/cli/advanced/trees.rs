@@ -25,6 +25,8 @@ fn list() -> Result<Code, Failure> {
         report::print(&format!("no tree file in {}\n", trees.display()));
         return Ok(Code::Failed);
     };
-    files.iter().for_each(|file| report::print(&format!("{}\n", file.display())));
+    for file in &files {
+        report::print(&format!("{}\n", file.display()));
+    }
     Ok(Code::Done)
 }

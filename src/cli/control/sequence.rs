@@ -22,9 +22,9 @@ pub(super) fn in_optional_order<'c>(
 
     let mut within: HashMap<&str, Vec<usize>> = HashMap::new();
     for (at, (_, path)) in paths.iter().enumerate() {
-        ChildPath::new(path)
-            .with_ancestors()
-            .for_each(|above| within.entry(above).or_default().push(at));
+        for above in ChildPath::new(path).with_ancestors() {
+            within.entry(above).or_default().push(at);
+        }
     }
 
     // For each path, those that the command has to act on before it.
@@ -49,7 +49,9 @@ pub(super) fn in_optional_order<'c>(
                 } else {
                     (earlier, &within[child])
                 };
-                behind.iter().for_each(|&at| first[at].extend(before));
+                for &at in behind {
+                    first[at].extend(before);
+                }
             }
         }
     }

@@ -86,9 +86,9 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
     })?;
 
     if args.json {
-        silences
-            .iter()
-            .for_each(|silence| report::print(&format!("{}\n", serde_json::json!(silence))));
+        for silence in &silences {
+            report::print(&format!("{}\n", serde_json::json!(silence)));
+        }
         return Ok(());
     }
 

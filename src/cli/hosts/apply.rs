@@ -64,7 +64,9 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     } else {
         "the directory has no file for this host"
     };
-    (0..hosts.len()).for_each(|number| change.skip(number, why_idle));
+    for number in 0..hosts.len() {
+        change.skip(number, why_idle);
+    }
 
     let id = (!is_undo && !site.invocation.has("remove"))
         .then(|| identity::identify(site, &hosts, source, &planned));

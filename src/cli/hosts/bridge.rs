@@ -429,7 +429,9 @@ async fn deploy(
             match output {
                 // A rollback may yet succeed where the error says that it has failed.
                 Output::Error(problem) if rolls_back => errors.push(problem),
-                output => drop(outputs.send(output).await),
+                output => {
+                    let _ = outputs.send(output).await;
+                }
             }
         }
         errors

@@ -338,7 +338,9 @@ pub(super) fn print(text: &str) {
 /// Prints the output of a host.
 pub(super) fn print_output(host: &str, text: &str, json: bool) {
     if json {
-        text.lines().for_each(|line| print(&format!("{}\n", with_host(host, line))))
+        for line in text.lines() {
+            print(&format!("{}\n", with_host(host, line)));
+        }
     } else {
         print(&prefixed(host, text))
     }

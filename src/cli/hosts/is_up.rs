@@ -97,7 +97,9 @@ async fn excuse_moves(
 ) -> Vec<Checked> {
     let is_final = |one: &Checked| one.problem.is_some() && !one.is_worth_retrying;
     if waits && checked.iter().any(is_final) && groups::have_moved(site, hosts).await {
-        checked.iter_mut().for_each(|one| one.is_worth_retrying = true);
+        for one in &mut checked {
+            one.is_worth_retrying = true;
+        }
     }
 
     checked

@@ -145,7 +145,8 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
     let mut name = name.to_owned();
     let mut matches = matches;
     while let Some((below, given)) = matches.subcommand() {
-        (name, matches) = (format!("{name} {below}"), given);
+        name = format!("{name} {below}");
+        matches = given;
     }
     run(Invocation::new(&name, matches), matches)
         .unwrap_or_else(|failure| Next::Exit(failure.report()))

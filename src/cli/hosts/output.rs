@@ -224,7 +224,9 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
         );
     }
 
-    last.iter().for_each(|(number, line)| printer.print(&sources[*number].0, line));
+    for (number, line) in &last {
+        printer.print(&sources[*number].0, line);
+    }
     printer.flush();
 
     for (host, running) in sources {

@@ -73,25 +73,27 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             confirm_loss_of_standbys(site, &hosts, &running)?;
             shut_down(site, &running, &mut change);
         }
-        _ => running.iter().for_each(|(number, survey)| {
-            let found = survey.paths();
-            let arguments = match command.as_str() {
-                "upgrade" => vec![arguments.clone()],
-                "signal" => {
-                    found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect()
+        _ => {
+            for (number, survey) in &running {
+                let found = survey.paths();
+                let arguments = match command.as_str() {
+                    "upgrade" => vec![arguments.clone()],
+                    "signal" => {
+                        found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect()
+                    }
+                    "silence" if paths.is_empty() => vec![Vec::new()],
+                    "silence" => paths_to_silence(&paths[0], survey, &running)
+                        .into_iter()
+                        .map(|path| vec![path])
+                        .collect(),
+                    _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
+                    _ => Vec::new(),
+                };
+                for arguments in &arguments {
+                    change.add(0, *number, step(site, &site.invocation, arguments));
                 }
-                "silence" if paths.is_empty() => vec![Vec::new()],
-                "silence" => paths_to_silence(&paths[0], survey, &running)
-                    .into_iter()
-                    .map(|path| vec![path])
-                    .collect(),
-                _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
-                _ => Vec::new(),
-            };
-            arguments.iter().for_each(|arguments| {
-                change.add(0, *number, step(site, &site.invocation, arguments))
-            });
-        }),
+            }
+        }
     }
 
     let is_whole = paths.is_empty() && matches!(command.as_str(), "start" | "stop");
@@ -202,9 +204,9 @@ fn start_or_stop(
                 by_stage.entry(stage(&Unit::of(number, survey, &path))).or_default().push(path);
             }
         }
-        by_stage
-            .iter()
-            .for_each(|(stage, paths)| change.add(*stage, number, step(site, &on_paths, paths)));
+        for (stage, paths) in &by_stage {
+            change.add(*stage, number, step(site, &on_paths, paths));
+        }
     }
 
     let mut on_group = site.invocation.clone().keeping(|option| {

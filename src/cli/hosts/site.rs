@@ -425,7 +425,8 @@ impl Running {
                     self.has_ended = true;
                 }
                 Err(error) => {
-                    (self.problem, self.has_ended) = (Some(self.link.problem(&error)), true)
+                    self.problem = Some(self.link.problem(&error));
+                    self.has_ended = true;
                 }
             }
         }

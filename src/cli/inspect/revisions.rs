@@ -272,9 +272,9 @@ pub(in crate::cli) fn changed_code_notes(
     let mut all = client.call(endpoint, routes::changed_code(top)).unwrap_or_default();
     // The selection leaves out the services that are about to restart, which does not help all of
     // them.
-    all.iter_mut()
-        .filter(|it| it.remedy.is_none())
-        .for_each(|changed| changed.paths.retain(selected));
+    for changed in all.iter_mut().filter(|it| it.remedy.is_none()) {
+        changed.paths.retain(selected);
+    }
 
     let note = |changed: &ChangedCode| format!("note: {}\n", printable(&changed.describe()));
     all.iter().filter(|changed| !changed.paths.is_empty()).map(note).collect()

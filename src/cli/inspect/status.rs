@@ -259,7 +259,9 @@ fn show_all(
         everything.extend(merged(absent.iter().filter(is_reported).map(last_known_json)));
         return json(&everything);
     }
-    absent.iter_mut().for_each(|last| add_time_in_running_daemon(client, last));
+    for last in &mut absent {
+        add_time_in_running_daemon(client, last);
+    }
     pages.extend(absent.iter().filter_map(|last| absent_tree_note(args, last, silent)));
 
     lists.extend(absent.iter().map(LastKnown::problems));
@@ -308,7 +310,9 @@ fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown>
 
 fn merged(reports: impl Iterator<Item = Report>) -> Report {
     let mut all = Report::default();
-    reports.for_each(|report| all.extend(report));
+    for report in reports {
+        all.extend(report);
+    }
     all
 }
 

@@ -172,7 +172,9 @@ pub(in crate::cli) fn prepare(
 ) -> Result<(woodward_keeper::Config, Places), Failure> {
     args.socket = args.socket.take().or_else(socket_from_environment);
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
-    settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
+    for doubt in &settings.doubtful {
+        print_stderr(format_args!("warning: {doubt}"));
+    }
     let settings = settings.settings;
 
     let is_deliberate = args.socket.is_some();
@@ -238,7 +240,9 @@ pub(in crate::cli) fn prepare(
     let is_in_any_session = host.has_sessions() && args.state.is_none();
     lost_state::recover(&places, is_in_any_session, &format!("run {id}"))?;
     forget_killed_container(&places, init);
-    ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
+    if let Some(ids) = &ids {
+        announce_other_trees(&places.run, ids);
+    }
 
     if woodward_keeper::served(&places.run).is_none() {
         places.history.as_deref().into_iter().for_each(os::pacemaker::mark_run);

@@ -72,7 +72,9 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     };
     let mut outcome = Ok(());
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
-    selected.iter().for_each(|endpoint| announce_other_trees(&args.trees, &endpoint.daemon.trees));
+    for endpoint in &selected {
+        announce_other_trees(&args.trees, &endpoint.daemon.trees);
+    }
 
     let warnings =
         selected.iter().filter(|endpoint| warn_before_shutdown(&client, endpoint)).count();

@@ -102,7 +102,9 @@ fn shell(server: &Server, prompt: &str) {
             None if !is_end => {}
             None | Some("exit" | "quit") => return print_line(""),
             Some("help") => print_line(HELP),
-            Some(_) => drop(act(server, &line)),
+            Some(_) => {
+                act(server, &line);
+            }
         }
     }
 }

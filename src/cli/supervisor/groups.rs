@@ -21,7 +21,9 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, ApiError
         print_line("No config updates to processes");
     }
     differences.stable_sort();
-    differences.iter().for_each(|(name, word)| print_line(format_args!("{name}: {word}")));
+    for (name, word) in &differences {
+        print_line(format_args!("{name}: {word}"));
+    }
     Ok(0)
 }
 

@@ -196,7 +196,9 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
         return usage_error("signal requires a signal name and a process name", 1);
     };
     let Some(number) = signal_number(signal) else {
-        names.iter().for_each(|name| print_line(format_args!("{name}: ERROR (bad signal name)")));
+        for name in names {
+            print_line(format_args!("{name}: ERROR (bad signal name)"));
+        }
         return Ok(1);
     };
     let command = Command {
@@ -220,7 +222,9 @@ pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, ApiErro
     for name in or_all(names) {
         match select(&all, name) {
             Ok(Selection { processes, is_many }) if !is_many || *name == "all" => {
-                processes.iter().for_each(|info| print_line(info.pid));
+                for info in &processes {
+                    print_line(info.pid);
+                }
                 code =
                     if !is_many && processes.iter().any(|info| info.pid == 0) { 7 } else { code };
             }

@@ -209,17 +209,20 @@ impl Auditor<'_> {
                     let ended =
                         |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
                     if let Some(life) = lives.iter_mut().rfind(ended) {
-                        (life.until, life.lines.1, life.how) =
-                            (Some(fact.at), Some(n), fact.text.clone());
+                        life.until = Some(fact.at);
+                        life.lines.1 = Some(n);
+                        life.how = fact.text.clone();
                     }
                 }
                 (EventKind::TermOver, Some(life)) if own => {
-                    (life.until, life.lines.1, life.how) =
-                        (Some(fact.at), Some(n), fact.text.clone());
+                    life.until = Some(fact.at);
+                    life.lines.1 = Some(n);
+                    life.how = fact.text.clone();
                 }
                 // A node kills all its groups before it rejoins.
                 (EventKind::ClusterJoined, Some(life)) => {
-                    (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
+                    life.at_the_latest = Some(fact.at);
+                    life.lines.1 = Some(n);
                     life.how = "has no recorded stop, but its node rejoined later".to_owned();
                 }
                 (EventKind::DaemonStarted, open) => {
@@ -227,7 +230,8 @@ impl Auditor<'_> {
                     if let Some(life) =
                         open.filter(|_| boot.is_some() && now.is_some() && boot != now)
                     {
-                        (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
+                        life.at_the_latest = Some(fact.at);
+                        life.lines.1 = Some(n);
                         life.how = "has no recorded stop, but its node rebooted later".to_owned();
                     }
                     boot = now.or(boot);

@@ -74,7 +74,9 @@ fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
             let rest = part.split_off(back.take().unwrap_or(part.len()));
             parts.push(std::mem::replace(&mut part, rest));
             tracker = SegmentTracker::default();
-            part.iter().for_each(|fact| tracker.add(fact));
+            for fact in &part {
+                tracker.add(fact);
+            }
         }
         tracker.add(&fact);
         part.push(fact);

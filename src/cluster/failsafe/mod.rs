@@ -161,7 +161,9 @@ impl Failsafe {
     /// Sends the messages of the engine's last turn.
     pub(super) fn send(&self, cluster: &mut Cluster) {
         for (address, message) in cluster.take_failsafe_messages() {
-            self.port.iter().for_each(|port| port.send(&address, &message));
+            if let Some(port) = &self.port {
+                port.send(&address, &message);
+            }
         }
     }
 

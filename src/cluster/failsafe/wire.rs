@@ -91,13 +91,17 @@ impl Key {
         self.mac(body).verify_slice(tag).ok()?;
         let json: MessageJson = serde_json::from_slice(body).ok()?;
         let mut message = Message::default();
-        (message.is_promise, message.is_leaving) = (json.promise, json.leaving);
-        (message.owner, message.address) = (json.owner.into(), json.address.into());
-        (message.standby, message.group) = (json.standby.into(), json.group.into());
-        (message.epoch, message.term, message.sent) =
-            (Epoch(json.epoch), Term(json.term), Time(json.sent));
-        (message.hold, message.wait) =
-            (Duration::from_millis(json.hold), Duration::from_millis(json.wait));
+        message.is_promise = json.promise;
+        message.is_leaving = json.leaving;
+        message.owner = json.owner.into();
+        message.address = json.address.into();
+        message.standby = json.standby.into();
+        message.group = json.group.into();
+        message.epoch = Epoch(json.epoch);
+        message.term = Term(json.term);
+        message.sent = Time(json.sent);
+        message.hold = Duration::from_millis(json.hold);
+        message.wait = Duration::from_millis(json.wait);
         message.phase = PHASES
             .iter()
             .find(|(_, name)| Some(*name) == json.phase.as_deref())

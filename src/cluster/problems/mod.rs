@@ -156,10 +156,18 @@ impl ClusterProblems {
             Fact::Fenced { node, result: Err(why) } => {
                 drop(self.unfenced.insert(node.clone(), why.clone()))
             }
-            Fact::Fenced { node, .. } | Fact::NodeBack { node } => drop(self.unfenced.remove(node)),
-            Fact::Stuck { group, epoch } => drop(self.stuck.insert(group.clone(), *epoch)),
-            Fact::Down { group, .. } | Fact::Active { group, .. } => drop(self.stuck.remove(group)),
-            Fact::Broken { group, why } => drop(self.broken.insert(group.clone(), why.clone())),
+            Fact::Fenced { node, .. } | Fact::NodeBack { node } => {
+                self.unfenced.remove(node);
+            }
+            Fact::Stuck { group, epoch } => {
+                self.stuck.insert(group.clone(), *epoch);
+            }
+            Fact::Down { group, .. } | Fact::Active { group, .. } => {
+                self.stuck.remove(group);
+            }
+            Fact::Broken { group, why } => {
+                self.broken.insert(group.clone(), why.clone());
+            }
             Fact::TermOver { groups, .. } if !groups.is_empty() => {
                 // An isolated node sends one alert, and the node that takes over sends the other.
                 let is_outage_announced = self.is_store_away
@@ -256,7 +264,9 @@ impl ClusterProblems {
             .extend(self.stuck.keys().map(|group| after(CERTAIN, texts::stuck(group, &self.me))));
 
         if let Some(view) = &self.view {
-            view.groups.iter().for_each(|group| self.survey_group(view, group, &mut survey));
+            for group in &view.groups {
+                self.survey_group(view, group, &mut survey);
+            }
         } else {
             let broken =
                 self.broken.iter().map(|(group, why)| texts::nowhere(group, None, why.clone()));

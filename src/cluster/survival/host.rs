@@ -264,9 +264,13 @@ impl<'a> Needs<'a> {
         }
 
         let identity = &worker.identity;
-        identity.user.iter().for_each(|user| self.add(Need::User(user.clone())));
+        if let Some(user) = &identity.user {
+            self.add(Need::User(user.clone()));
+        }
         let groups = identity.group.iter().chain(&identity.supplementary_groups);
-        groups.for_each(|group| self.add(Need::Group(group.clone())));
+        for group in groups {
+            self.add(Need::Group(group.clone()));
+        }
 
         for hook in &worker.before_start {
             self.add_command(worker, hook);
@@ -280,7 +284,9 @@ impl<'a> Needs<'a> {
         let named =
             worker.files.iter().filter(|it| it.digest.is_some_and(had_files)).map(|it| &it.path);
         let credentials = worker.credentials.iter().map(|(_, file)| file);
-        named.chain(credentials).for_each(|file| self.add(Need::File(file.clone())));
+        for file in named.chain(credentials) {
+            self.add(Need::File(file.clone()));
+        }
 
         match &worker.container {
             Some(container) => {
@@ -364,7 +370,9 @@ pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks
     // Each need is checked once, so a job must not come before a service with the same need.
     let checked = workers.iter().filter(|worker| !worker.task && worker.unit.is_none());
     let (jobs, services): (Vec<_>, Vec<_>) = checked.partition(|worker| worker.schedule.is_some());
-    services.into_iter().chain(jobs).for_each(|worker| needs.add_worker(worker));
+    for worker in services.into_iter().chain(jobs) {
+        needs.add_worker(worker);
+    }
 
     needs.lacks
 }

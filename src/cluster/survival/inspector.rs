@@ -149,7 +149,9 @@ impl Inspector {
     pub(in crate::cluster) fn note_new_plans(&self) {
         let mut results = self.0.results.locked();
         results.plan_number += 1;
-        results.groups.values_mut().for_each(|group| group.lacks = None);
+        for group in results.groups.values_mut() {
+            group.lacks = None;
+        }
         self.check_again();
     }
 

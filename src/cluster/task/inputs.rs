@@ -177,7 +177,9 @@ impl Task {
             }
             GroupEvent::Replanned => {
                 self.inspector.note_new_plans();
-                self.self_check.groups.values_mut().for_each(|group| group.lacks = None);
+                for group in self.self_check.groups.values_mut() {
+                    group.lacks = None;
+                }
                 let config = self.current_config();
                 self.add_runners(&config);
                 self.cluster.configure(clock::boottime(), config);

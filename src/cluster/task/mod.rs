@@ -180,7 +180,7 @@ impl Task {
                 biased;
                 Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
                 Some(event) = self.event_receiver.recv() => self.handle_outcome(event),
-                Some(group) = self.finished.recv() => drop(self.read_cleanup(&group)),
+                Some(group) = self.finished.recv() => { self.read_cleanup(&group); }
                 Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
@@ -277,7 +277,9 @@ impl Task {
             self.cluster.timing(),
         );
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
-        effects.drain(..).for_each(|effect| self.carry_out(effect));
+        for effect in effects.drain(..) {
+            self.carry_out(effect);
+        }
         self.effects = effects;
         self.failsafe.send(&mut self.cluster);
         self.handovers.retain(|group, _| self.cluster.preparing_for(group).is_some());

@@ -61,7 +61,9 @@ impl Task {
             Fact::Active { group, epoch, .. } => self.judge_start(group, *epoch),
             Fact::Stopping { group, .. } | Fact::Down { group, .. } => self.trials.forget(group),
             Fact::TermOver { groups, .. } => {
-                groups.iter().for_each(|group| self.trials.forget(group))
+                for group in groups {
+                    self.trials.forget(group);
+                }
             }
             _ => {}
         }

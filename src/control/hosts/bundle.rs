@@ -94,7 +94,9 @@ impl Bundle {
     /// Returns a bundle that is enough for a check.
     pub(crate) fn without_named_contents(&self) -> Bundle {
         let mut bundle = self.clone();
-        bundle.named.values_mut().for_each(|listing| listing.contents = Contents::default());
+        for listing in bundle.named.values_mut() {
+            listing.contents = Contents::default();
+        }
         bundle
     }
 }

@@ -115,7 +115,9 @@ impl Mux {
     /// Ends all channels.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
-        self.channels.locked().drain().for_each(|(_, channel)| channel.window.close());
+        for (_, channel) in self.channels.locked().drain() {
+            channel.window.close();
+        }
     }
 
     fn send(&self, kind: u8, id: u32, data: &[u8]) {

@@ -61,9 +61,15 @@ pub(super) fn response(line: &[u8], prefix: &str) -> Vec<u8> {
 fn add_prefix(value: &mut Value, field: &str, prefix: &str) {
     match value {
         Value::Object(fields) => {
-            fields.iter_mut().for_each(|(field, value)| add_prefix(value, field, prefix))
+            for (field, value) in fields.iter_mut() {
+                add_prefix(value, field, prefix);
+            }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| add_prefix(item, field, prefix)),
+        Value::Array(items) => {
+            for item in items.iter_mut() {
+                add_prefix(item, field, prefix);
+            }
+        }
         // These two fields hold the id of a sibling in some messages.
         Value::String(id) if matches!(field, "after" | "waits_for") && !id.contains('/') => {}
         Value::String(path) if !path.is_empty() && PATH_FIELDS.contains(&field) => {

@@ -61,7 +61,9 @@ pub(super) fn restore(
                     path.display()
                 ));
             }
-            _ => drop(staged.0.insert(real_path(path), Some((bytes.clone(), mode)))),
+            _ => {
+                staged.0.insert(real_path(path), Some((bytes.clone(), mode)));
+            }
         }
     }
 

@@ -157,7 +157,8 @@ impl Cursor {
         // A character that is cut off is left for the next read.
         let cut = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
         bytes.truncate(bytes.len() - cut);
-        (self.offset, self.inode) = (start(size, now) + bytes.len() as u64, now);
+        self.offset = start(size, now) + bytes.len() as u64;
+        self.inode = now;
         bytes
     }
 }

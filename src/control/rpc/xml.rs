@@ -128,7 +128,9 @@ pub(super) fn write_value(out: &mut String, value: &Value) {
         }
         Value::Array(values) => {
             *out += "<array><data>\n";
-            values.iter().for_each(|value| write_value(out, value));
+            for value in values {
+                write_value(out, value);
+            }
             *out += "</data></array>";
         }
         Value::Object(members) => {

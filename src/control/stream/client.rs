@@ -87,9 +87,10 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         Connection::open(service, "attach", Frame::json(frame::REQUEST, &request), deadline)?;
 
     let mut client = Client::new(on_terminal, deadline)?;
-    (client.is_console, client.is_silent) = (true, is_sending);
-    (client.reads_input, client.discards_input) =
-        (on_terminal || !(read_only || is_sending), read_only);
+    client.is_console = true;
+    client.is_silent = is_sending;
+    client.reads_input = on_terminal || !(read_only || is_sending);
+    client.discards_input = read_only;
     if on_terminal {
         let how = if read_only { ", read-only" } else { "" };
         client.notice(&format!("attached to {}{how}; Ctrl-] detaches", connection.path));
@@ -125,8 +126,8 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
-        (request.size, request.no_screen) =
-            (WindowSize::of(io::stdout()).filter(|_| on_terminal), true);
+        request.size = WindowSize::of(io::stdout()).filter(|_| on_terminal);
+        request.no_screen = true;
         let path = std::mem::take(&mut connection.path);
         connection =
             match client.reconnect(&Service { socket: service.socket, path: &path }, &request)? {
@@ -559,7 +560,8 @@ impl Client {
         }
 
         if detach.is_some() {
-            (self.reads_input, self.detaches_by) = (false, Some(clock::now() + DETACH_TIMEOUT));
+            self.reads_input = false;
+            self.detaches_by = Some(clock::now() + DETACH_TIMEOUT);
         }
         Ok((detach.is_some() && !is_connected).then(|| self.detach()))
     }

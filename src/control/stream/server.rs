@@ -124,8 +124,12 @@ impl Reader {
             let frame = self.next().await?;
             // A send fails if the process no longer takes input, which is then discarded.
             match frame.kind {
-                frame::INPUT => drop(input.send(Some(frame.payload)).await),
-                frame::END => drop(input.send(None).await),
+                frame::INPUT => {
+                    let _ = input.send(Some(frame.payload)).await;
+                }
+                frame::END => {
+                    let _ = input.send(None).await;
+                }
                 frame::RESIZE => resize(frame.parse()?),
                 _ => {}
             }
@@ -147,7 +151,9 @@ impl Writer {
         while !unsent.is_empty() {
             match half.write(unsent).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
-                written => drop(unsent.drain(..written)),
+                written => {
+                    unsent.drain(..written);
+                }
             }
         }
         half.flush().await

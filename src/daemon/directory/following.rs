@@ -102,7 +102,9 @@ pub(super) async fn follow(
                     unconfirmed
                         .set(entries.iter().filter(|offer| watch.locate(&offer.key).is_some()));
                 }
-                watch.listings(entries).for_each(|update| dispatcher.update_directory(update));
+                for update in watch.listings(entries) {
+                    dispatcher.update_directory(update);
+                }
                 if was_lost {
                     rewrite.notify_one();
                 }

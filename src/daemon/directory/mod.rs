@@ -197,7 +197,8 @@ impl Writer {
                 }
                 Err(error) => {
                     self.directory.log_denial(&error, true);
-                    (self.expiry, has_failed) = (None, true);
+                    self.expiry = None;
+                    has_failed = true;
                     self.distrust_written();
                     Some(Instant::now() + next_delay(&mut delay, &error))
                 }
@@ -226,7 +227,9 @@ impl Writer {
     }
 
     fn distrust_written(&mut self) {
-        self.written.values_mut().for_each(|value| *value = None);
+        for value in self.written.values_mut() {
+            *value = None;
+        }
     }
 
     fn update_watches(&mut self, wanted: &Wanted) {

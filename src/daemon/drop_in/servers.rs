@@ -44,7 +44,9 @@ impl Listeners {
         if !is_successor && !errors.is_empty() {
             return Err(Failure::new(Code::NotPermitted, errors.join("\n")));
         }
-        errors.iter().for_each(|error| print_stderr(format_args!("warning: {error}")));
+        for error in &errors {
+            print_stderr(format_args!("warning: {error}"));
+        }
         Ok(listeners)
     }
 
@@ -79,10 +81,9 @@ impl Listeners {
         let (stop, stopped) = oneshot::channel::<()>();
         let task = handle.record().drop_in().cloned().map(|options| {
             handle.program_groups().create_automatic_logs();
-            options
-                .warnings
-                .iter()
-                .for_each(|line| handle.record().log_activity(Level::Critical, line));
+            for line in &options.warnings {
+                handle.record().log_activity(Level::Critical, line);
+            }
 
             let mut servers = Servers {
                 handle: handle.clone(),
@@ -196,7 +197,9 @@ impl Servers {
             read.await.map_err(|error| error.to_string())??;
 
         self.replace(&socket, &port).await?;
-        warnings.iter().for_each(|line| self.warn(line));
+        for line in &warnings {
+            self.warn(line);
+        }
         for (key, _) in self
             .options
             .start_keys

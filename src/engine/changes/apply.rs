@@ -250,12 +250,15 @@ impl Engine {
             let down = |child_index: &ChildIndex| !self.child[*child_index].state.is_live();
             to_start.extend(swap.to_start.iter().copied().filter(down));
             to_start.extend(swap.must_be_down.iter().copied().filter(on_its_way));
-            (replaced, repeating) = (swap.replaced, swap.repeating);
+            replaced = swap.replaced;
+            repeating = swap.repeating;
         }
         to_start.retain(|&child_index| {
             self.is_child_of(child_index, node_index) && !removed.contains(&child_index)
         });
-        to_start.iter().for_each(|&child_index| self.child[child_index].desired = DesiredState::Up);
+        for &child_index in &to_start {
+            self.child[child_index].desired = DesiredState::Up;
+        }
 
         for &child_index in &removed {
             self.child[child_index].desired = DesiredState::Down;
@@ -439,7 +442,9 @@ impl Engine {
         again.retain(|&child_index| self.is_child_of(child_index, node_index));
         replaced.retain(|&child_index| self.is_child_of(child_index, node_index));
         again.extend(self.install_plan(node_index, &part, Reach::AllChildren));
-        again.iter().for_each(|&child_index| self.queue_trial(child_index));
+        for &child_index in &again {
+            self.queue_trial(child_index);
+        }
 
         rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
         again.extend(unready);
@@ -572,9 +577,9 @@ impl Engine {
     }
 
     pub(super) fn mark_children_dirty(&mut self, node_index: NodeIndex) {
-        self.list_children(node_index)
-            .into_iter()
-            .for_each(|child_index| self.mark_dirty(child_index));
+        for child_index in self.list_children(node_index) {
+            self.mark_dirty(child_index);
+        }
     }
 
     /// Rebuilds the dependency graph or the start operation after the plans were swapped.
@@ -599,7 +604,9 @@ impl Engine {
                 self.review_follower(child_index);
             }
         } else {
-            all.iter().for_each(|&child_index| self.review_follower(child_index));
+            for &child_index in &all {
+                self.review_follower(child_index);
+            }
             let node = &mut self.nodes[node_index];
             node.changed.clear();
             node.barred.clear();
@@ -794,7 +801,8 @@ impl Engine {
         match child.history.trial {
             Trial::AlreadyRun => {}
             _ if child.key != key => {
-                (child.history.trial, child.history.trial_by_operator) = (Trial::Next, false)
+                child.history.trial = Trial::Next;
+                child.history.trial_by_operator = false;
             }
             Trial::Next if child.state == (ChildStatus::Up { ready: true }) => {
                 child.history.trial = Trial::None

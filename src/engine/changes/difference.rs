@@ -574,7 +574,9 @@ impl Engine {
         });
         if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts)
         {
-            sup.items.iter().for_each(|item| self.preview_new_child(&path, item, prospects));
+            for item in &sup.items {
+                self.preview_new_child(&path, item, prospects);
+            }
         }
     }
 }

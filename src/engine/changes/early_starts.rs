@@ -99,7 +99,9 @@ impl Engine {
         let held_back = self.held_back(node_index, &to_start, &planned);
         let (late, early): (Vec<_>, Vec<_>) =
             to_start.into_iter().partition(|it| held_back.contains(it));
-        early.iter().for_each(|&child_index| self.queue_trial(child_index));
+        for &child_index in &early {
+            self.queue_trial(child_index);
+        }
         self.mark_children_dirty(node_index);
         let may_wait = |&it: &ChildIndex| {
             self.has_obstacle_in_apply(it) || !self.child[it].item.optional_after().is_empty()

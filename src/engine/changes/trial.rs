@@ -156,7 +156,8 @@ impl Engine {
     pub(crate) fn put_on_trial(&mut self, id: PathId) {
         if self.trial(id) != Trial::AlreadyRun {
             self.change_history(id, |history| {
-                (history.trial, history.trial_by_operator) = (Trial::Next, false)
+                history.trial = Trial::Next;
+                history.trial_by_operator = false;
             });
         }
         for below in self.paths.all_below(id) {

@@ -64,7 +64,9 @@ impl Cleanup {
     }
 
     pub fn note_group_up(&mut self) {
-        self.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = true);
+        if let Some(failure) = &mut self.failure {
+            failure.is_unconfirmed = true;
+        }
     }
 
     /// The embedder reports a failure before each stop, so a whole run without a report has cleaned
@@ -117,7 +119,9 @@ impl Cluster {
                 failure.map(|why| Failure { why, is_inherited, ..Failure::default() });
             self.dirty = true;
         }
-        cleanup.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = false);
+        if let Some(failure) = &mut cleanup.failure {
+            failure.is_unconfirmed = false;
+        }
         self.dirty |= std::mem::replace(&mut cleanup.is_pending, is_pending) != is_pending;
     }
 
@@ -156,7 +160,8 @@ impl Cluster {
             let was_stored = failure.is_stored || failure.is_inherited && departure.is_some();
 
             if was_fenced || was_stored && stored.is_none() {
-                (local.cleanup.failure, local.cleanup.is_forgiven) = (None, true);
+                local.cleanup.failure = None;
+                local.cleanup.is_forgiven = true;
             }
         }
     }

@@ -214,8 +214,11 @@ impl Cluster {
             let part = &mut self.local_groups[i];
             part.set_state(GroupState::Starting { epoch, since: self.now });
             part.disk = part.disk.is_some().then(DiskReport::default);
-            (part.waits, part.leaves_mount_at) = (None, None);
-            (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
+            part.waits = None;
+            part.leaves_mount_at = None;
+            part.ask = None;
+            part.asked = None;
+            part.leaves_link_at = None;
             let group = self.config.groups[i].name.clone();
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));
             effects.push(Effect::Start { group, epoch, term });

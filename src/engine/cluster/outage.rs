@@ -211,7 +211,9 @@ impl Cluster {
         }
 
         if is_cut_off {
-            self.promising_nodes().for_each(|node| view.mark_alive(node));
+            for node in self.promising_nodes() {
+                view.mark_alive(node);
+            }
         }
         view
     }

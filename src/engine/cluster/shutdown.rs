@@ -197,7 +197,9 @@ impl Cluster {
             }
         };
         self.release_retained_groups(self.now);
-        (0..self.local_groups.len()).for_each(|i| self.stop_group(i, then.clone(), effects));
+        for i in 0..self.local_groups.len() {
+            self.stop_group(i, then.clone(), effects);
+        }
 
         if is_store_lost && self.groups_with_processes().next().is_none() {
             let cause = self.shutdown.stops_because.as_deref().unwrap_or("etcd does not respond");

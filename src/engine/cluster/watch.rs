@@ -176,8 +176,12 @@ impl Cluster {
                 self.report_new_owner(&key, revision, owner, effects);
             }
             match value {
-                Some(value) => drop(self.register.entries.insert(key, (revision, value))),
-                None => drop(self.register.entries.remove(&key)),
+                Some(value) => {
+                    self.register.entries.insert(key, (revision, value));
+                }
+                None => {
+                    self.register.entries.remove(&key);
+                }
             }
         }
         self.report_maintenance_change(maintenance, effects);
@@ -257,7 +261,9 @@ impl Cluster {
             at_work.fold(self.others_active_until, Time::max).max(self.promises_end(|_, _| true));
 
         self.register = super::Register::default();
-        self.local_groups.iter_mut().for_each(|local| local.cleanup.note_lost_writes());
+        for local in &mut self.local_groups {
+            local.cleanup.note_lost_writes();
+        }
         self.peers.clear();
         self.scope = None;
         self.behind_since = None;

@@ -667,7 +667,9 @@ impl Engine {
 
         self.tolerate_outages_with(child_index, &group);
         self.put_group_on_trial(child_index, &group);
-        followers.into_iter().for_each(|(follower, _)| self.put_group_on_trial(follower, &[]));
+        for (follower, _) in followers {
+            self.put_group_on_trial(follower, &[]);
+        }
         self.child[child_index].incident = self.current_incident;
         self.record_fact(
             child_index,

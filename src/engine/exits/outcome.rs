@@ -36,7 +36,8 @@ impl Engine {
         }
 
         let history = &mut self.child[child_index].history;
-        (history.is_outdated, history.stays_finished) = (false, false);
+        history.is_outdated = false;
+        history.stays_finished = false;
         self.note_lost_dependency(child_index);
         self.note_attempt(child_index);
 

@@ -194,7 +194,9 @@ pub fn dependents(at: usize, after: &[Vec<usize>]) -> Vec<usize> {
 pub(crate) fn direct_dependents(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
     let mut behind = vec![Vec::new(); after.len()];
     for (late, early) in after.iter().enumerate() {
-        early.iter().for_each(|&early| behind[early].push(late));
+        for &early in early {
+            behind[early].push(late);
+        }
     }
     behind
 }

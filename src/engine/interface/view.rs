@@ -191,7 +191,9 @@ impl Engine {
                     }
                     self.push_rows(child_index, rows);
                 }
-                dropped.for_each(|(_, path, item)| self.push_absent_child(path, item, rows));
+                for (_, path, item) in dropped {
+                    self.push_absent_child(path, item, rows);
+                }
             }
             (_, Some(sup)) => self.push_absent_children(self.child[child_index].path, sup, rows),
             (_, None) => {}

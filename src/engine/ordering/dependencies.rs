@@ -35,7 +35,9 @@ impl Engine {
                     break;
                 }
                 let swap = self.nodes[node_index].swap.take();
-                swap.into_iter().for_each(|swap| self.swap_plans(node_index, *swap));
+                if let Some(swap) = swap {
+                    self.swap_plans(node_index, *swap);
+                }
                 if !self.nodes[node_index].by_dependencies() {
                     return self.advance_operation(node_index);
                 }
@@ -103,7 +105,9 @@ impl Engine {
         let mut affected = self.edges(child_index, |edges| &edges.dependents).to_vec();
         affected.retain(|&other| self.child[other].state == ChildStatus::Waiting);
         // Their rows name the dependency that they wait for.
-        affected.iter().for_each(|&other| self.mark_dirty(other));
+        for &other in &affected {
+            self.mark_dirty(other);
+        }
         if self.nodes[node_index].marked > 0 {
             affected.extend(self.nearest_live(child_index, Edges::stop_later));
         }
@@ -409,7 +413,9 @@ impl Engine {
 
         let dependencies = edges.stop_later();
         for dependent in edges.stop_earlier() {
-            dependencies.iter().for_each(|&dependency| self.link_indirectly(dependent, dependency));
+            for &dependency in &dependencies {
+                self.link_indirectly(dependent, dependency);
+            }
         }
     }
 

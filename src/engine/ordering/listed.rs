@@ -214,7 +214,9 @@ impl Engine {
 
         match op.then {
             FinalAction::Exit(reason) => self.finish_supervisor(node_index, reason),
-            FinalAction::KeepRunning => drop(self.nodes[node_index].ops.remove(at)),
+            FinalAction::KeepRunning => {
+                self.nodes[node_index].ops.remove(at);
+            }
         }
         true
     }
@@ -273,7 +275,9 @@ impl Engine {
             }
         }
 
-        together.into_iter().for_each(|child_index| self.request_stop(child_index));
+        for child_index in together {
+            self.request_stop(child_index);
+        }
     }
 
     fn take_start_step(
@@ -553,7 +557,9 @@ impl Engine {
             let kept =
                 op.start.iter().filter(|other| *other != child_index && goes_on(other)).collect();
             let dropped = std::mem::replace(&mut op.start, kept);
-            dropped.iter().for_each(|child_index| self.mark_dirty(child_index));
+            for child_index in dropped.iter() {
+                self.mark_dirty(child_index);
+            }
         }
     }
 

@@ -447,7 +447,8 @@ impl Engine {
             extensions.awaited_dependency = None;
         }
         if let Some(extensions) = &mut child.extensions {
-            (extensions.is_held_back, extensions.turn) = (false, None);
+            extensions.is_held_back = false;
+            extensions.turn = None;
             if matches!(state, ChildStatus::Down | ChildStatus::Parked) {
                 extensions.tolerated.clear();
             }
@@ -557,7 +558,9 @@ impl Engine {
         let followers = self.followers_of(child_index).to_vec();
         self.keep_stop_order(child_index);
         self.unlink_edges(child_index);
-        followers.into_iter().for_each(|follower| self.review_follower(follower));
+        for follower in followers {
+            self.review_follower(follower);
+        }
         let Child { node: node_index, prev, next, path, history, .. } = self.child[child_index];
         let node = &mut self.nodes[node_index];
         node.len -= 1;
@@ -596,7 +599,9 @@ impl Engine {
             self.paths.touch(below);
         }
         let node = &mut self.nodes[node_index];
-        (node.first, node.last, node.len) = (NO_CHILD, NO_CHILD, 0);
+        node.first = NO_CHILD;
+        node.last = NO_CHILD;
+        node.len = 0;
     }
 
     /// Returns the children of a supervisor in start order.
@@ -622,7 +627,8 @@ impl Engine {
     pub(crate) fn set_timer(&mut self, child_index: ChildIndex, at: Time, alarm: Alarm) {
         self.cancel_timer(child_index);
         let timer = self.timers.set(at, alarm);
-        (self.child[child_index].timer, self.child[child_index].deadline) = (timer, at);
+        self.child[child_index].timer = timer;
+        self.child[child_index].deadline = at;
         self.mark_dirty(child_index);
     }
 

@@ -64,7 +64,8 @@ impl Engine {
         let history = self.history_of(place);
         if history.is_outdated || history.stays_finished {
             self.change_history(place, |history| {
-                (history.is_outdated, history.stays_finished) = (false, false)
+                history.is_outdated = false;
+                history.stays_finished = false;
             });
         }
 

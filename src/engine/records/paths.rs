@@ -153,7 +153,9 @@ impl PathRecord {
     }
 
     pub fn forget_tries(&mut self) {
-        self.history.iter_mut().for_each(|history| history.tries = 0);
+        if let Some(history) = &mut self.history {
+            history.tries = 0;
+        }
     }
 
     pub fn is_held_itself(&self) -> bool {

@@ -370,8 +370,9 @@ impl Engine {
             });
 
             self.paths.stick(id, |sticky| {
-                (sticky.hold, sticky.stopped, sticky.parked) =
-                    (saved_path.hold, saved_path.stopped, saved_path.parked)
+                sticky.hold = saved_path.hold;
+                sticky.stopped = saved_path.stopped;
+                sticky.parked = saved_path.parked;
             });
             if let Some(Hold { until: Some(until) }) = saved_path.hold {
                 self.timers.set(until, Alarm::Release(id));

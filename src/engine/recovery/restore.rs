@@ -140,7 +140,9 @@ impl Engine {
     fn restore_saved_fields(&mut self, child_index: ChildIndex, saved: &SavedChild) {
         let child = &mut self.child[child_index];
         child.desired = if saved.wanted { DesiredState::Up } else { DesiredState::Down };
-        (child.incident, child.at, child.was_ready) = (saved.incident, saved.at, saved.was_ready);
+        child.incident = saved.incident;
+        child.at = saved.at;
+        child.was_ready = saved.was_ready;
         child.history.tries = saved.n;
         if !saved.delay.is_zero() {
             child.extensions().delay = saved.delay;
@@ -301,7 +303,8 @@ impl Engine {
         self.generations.insert(generation, child_index);
         let child = &mut self.child[child_index];
         child.generation = generation;
-        (child.history.generation, child.history.started) = (generation, true);
+        child.history.generation = generation;
+        child.history.started = true;
     }
 
     /// Sets the state of a child, but keeps the saved time at which it entered that state.
@@ -328,8 +331,10 @@ impl Engine {
             && let Some(child) = saved_path.child
             && child.supervisor.is_some()
         {
-            (open, state, until, generation) =
-                (child.supervisor, child.state, child.until, saved_path.generation);
+            open = child.supervisor;
+            state = child.state;
+            until = child.until;
+            generation = saved_path.generation;
             window = RestartWindow::from_runs(saved_path.window.runs);
         }
 
@@ -348,7 +353,8 @@ impl Engine {
             Phase::Running
         };
         let mut node = Node::new(Some(child_index), path, sup.clone(), phase);
-        (node.window, node.ready) = (window, open.as_ref().is_some_and(|open| open.ready));
+        node.window = window;
+        node.ready = open.as_ref().is_some_and(|open| open.ready);
         let node_index = self.nodes.add(node);
         self.child[child_index].sub = Some(node_index);
         self.emit(Effect::Open { generation, path });
@@ -448,7 +454,9 @@ impl Engine {
 
         if by_dependencies {
             marks.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
-            marks.into_iter().for_each(|child_index| self.mark_to_stop(child_index));
+            for child_index in marks {
+                self.mark_to_stop(child_index);
+            }
             self.nodes[node_index].changed.extend(&children);
         } else {
             // This operation does not start children that were restored as `Down`.
@@ -478,7 +486,9 @@ impl Engine {
         for (child_index, exit) in ends {
             self.handle_exit(child_index, exit, None);
         }
-        children.iter().for_each(|&child_index| self.review_follower(child_index));
+        for &child_index in &children {
+            self.review_follower(child_index);
+        }
         self.restart_outdated_adoptees(node_index);
 
         let waits = |&&child_index: &&ChildIndex| {

@@ -221,7 +221,8 @@ impl Engine {
         let place = self.paths.intern(self.nodes[node_index].path, &name, true);
         let child_index = self.add_child(node_index, template, place, ChildStatus::Waiting);
         if let Some(key) = key {
-            (self.child[child_index].key, self.child[child_index].wanted_key) = (key, key);
+            self.child[child_index].key = key;
+            self.child[child_index].wanted_key = key;
         }
         self.announce_added(child_index, id);
         self.add_waiter(child_index, id, WaitKind::StartChild);

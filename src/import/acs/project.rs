@@ -91,9 +91,11 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
         // In these modes, the Command Center runs everything on its own host, but still saves the
         // remote settings.
         if matches!(child_text(root, "mode").as_deref(), Some("local" | "java")) {
-            (project.host, project.account) = (None, None);
+            project.host = None;
+            project.account = None;
             for container in &mut project.containers {
-                (container.host, container.account) = (None, None);
+                container.host = None;
+                container.account = None;
             }
         }
         Some(project)

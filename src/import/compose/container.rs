@@ -160,7 +160,9 @@ impl<'a> Project<'a> {
             add_flag(options, flag, yaml.text_of(key).unwrap_or_default());
         }
         for (key, flag) in LIST_FLAGS {
-            yaml.texts_of(key).iter().for_each(|text| add_flag(options, flag, text));
+            for text in &yaml.texts_of(key) {
+                add_flag(options, flag, text);
+            }
         }
         for (key, flag) in MAPPING_FLAGS {
             add_assignments(options, flag, yaml, key);

@@ -42,7 +42,9 @@ impl<'a> Project<'a> {
             node.set("environment_file", list(files));
         }
 
-        written.iter().for_each(|(name, _)| drop(differing.remove(*name)));
+        for (name, _) in &written {
+            differing.remove(*name);
+        }
         let pairs = values().map(|(name, value)| (name, string(value)));
         let pairs: Vec<_> = pairs
             .chain(differing.iter().map(|(name, value)| (name.as_str(), string(value))))

@@ -171,7 +171,9 @@ impl Loader<'_> {
             self.prepare(&mut document);
             self.resolve_all_extends(&mut document);
             if let Some(include) = document.take("include") {
-                include.items().for_each(|entry| self.include(entry, &mut document));
+                for entry in include.items() {
+                    self.include(entry, &mut document);
+                }
                 self.report.leave_unconsumed(&include, "include");
             }
             merge::overlay_onto(&mut merged, document, &[]);

@@ -152,7 +152,9 @@ fn remove_resets(node: &mut Node) {
         Value::List(items) => items.retain(|node| node.tag != Tag::Reset),
         Value::Null | Value::Text(_) => {}
     }
-    node.pairs_mut().iter_mut().for_each(|(_, node)| remove_resets(node));
+    for (_, node) in node.pairs_mut().iter_mut() {
+        remove_resets(node);
+    }
     node.items_mut().iter_mut().for_each(remove_resets);
 }
 

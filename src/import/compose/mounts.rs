@@ -220,9 +220,9 @@ impl<'a> Project<'a> {
                 continue;
             };
             let why = "this key is ignored, as in Compose, because the file is mounted as it is";
-            ["uid", "gid", "mode"]
-                .iter()
-                .for_each(|key| self.report.ignore(entry, &path, key, why));
+            for key in &["uid", "gid", "mode"] {
+                self.report.ignore(entry, &path, key, why);
+            }
             self.report.ignore(definition, &format!("{section}.{name}"), "name", why);
             let target = entry.text_of("target").unwrap_or(name);
             let directory = if target.starts_with('/') { "" } else { directory };

@@ -175,9 +175,9 @@ impl<'a> Project<'a> {
         self.convert_health(service, node);
 
         if let Some(deploy) = yaml.get("deploy") {
-            SWARM_KEYS.iter().for_each(|key| {
-                self.report.ignore_unused(deploy, &format!("{path}.deploy"), key, SWARM_ONLY)
-            });
+            for key in &SWARM_KEYS {
+                self.report.ignore_unused(deploy, &format!("{path}.deploy"), key, SWARM_ONLY);
+            }
         }
         let collected = "this key is ignored because woodward collects the output; configure logging with `output` in the tree";
         self.report.ignore(yaml, path, "logging", collected);
@@ -272,7 +272,9 @@ impl<'a> Project<'a> {
             let (user, group) =
                 user.split_once(':').map_or((user, None), |(user, group)| (user, Some(group)));
             node.set("user", string(user));
-            group.into_iter().for_each(|group| node.set("group", string(group)));
+            if let Some(group) = group {
+                node.set("group", string(group));
+            }
         }
     }
 
@@ -309,9 +311,9 @@ impl<'a> Project<'a> {
                     "`deploy.restart_policy` takes precedence, as in Compose",
                 );
                 let path = format!("{path}.deploy.restart_policy");
-                ["delay", "window"]
-                    .iter()
-                    .for_each(|key| self.report.ignore_unused(policy, &path, key, SWARM_ONLY));
+                for key in &["delay", "window"] {
+                    self.report.ignore_unused(policy, &path, key, SWARM_ONLY);
+                }
                 let condition = policy.text_of("condition").unwrap_or("any");
                 (
                     condition,

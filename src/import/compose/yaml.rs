@@ -243,8 +243,16 @@ impl Node {
         match &mut self.value {
             Value::Null => {}
             Value::Text(text) => change(self.place, text),
-            Value::List(list) => list.iter_mut().for_each(|node| node.for_each_text(change)),
-            Value::Map(pairs) => pairs.iter_mut().for_each(|(_, node)| node.for_each_text(change)),
+            Value::List(list) => {
+                for node in list.iter_mut() {
+                    node.for_each_text(change);
+                }
+            }
+            Value::Map(pairs) => {
+                for (_, node) in pairs.iter_mut() {
+                    node.for_each_text(change);
+                }
+            }
         }
     }
 }

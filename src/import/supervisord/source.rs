@@ -41,7 +41,9 @@ impl Source {
                 if found.is_empty() {
                     source.unmatched.push(pattern.to_owned());
                 }
-                found.iter().for_each(|file| source.read_file(file, totals, errors));
+                for file in &found {
+                    source.read_file(file, totals, errors);
+                }
             }
         }
         source.index_sections();

@@ -199,7 +199,8 @@ impl Init {
 
     pub(super) fn handle_tree_exit(&mut self, code: u8) {
         let Some(tree) = &mut self.tree else { return };
-        (tree.keeper, tree.deadline) = (None, None);
+        tree.keeper = None;
+        tree.deadline = None;
 
         match self.state {
             State::StoppingTree { code } => self.terminate_leftovers(code),

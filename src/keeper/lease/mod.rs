@@ -482,7 +482,9 @@ impl Keeper {
         };
         let waiting: Vec<u32> =
             self.start_queue.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
-        waiting.into_iter().for_each(|slot| self.cancel_start(slot));
+        for slot in waiting {
+            self.cancel_start(slot);
+        }
         self.lease.changed = true;
         if !self.lease.groups.is_empty() {
             log_line("the lease has expired: killing the failover groups");
@@ -520,7 +522,9 @@ impl Keeper {
             if marked.is_empty() {
                 return;
             }
-            marked.into_iter().for_each(|pid| crate::sys::kill(pid, libc::SIGKILL, false));
+            for pid in marked {
+                crate::sys::kill(pid, libc::SIGKILL, false);
+            }
         }
     }
 

@@ -33,7 +33,9 @@ impl Client {
             }
             // In the old layout the limits are on the parent of all generations, and the old
             // release sets them only at a start.
-            dir.parent().into_iter().for_each(|above| limits::copy(group.limits_dir(), above));
+            if let Some(above) = dir.parent() {
+                limits::copy(group.limits_dir(), above);
+            }
             for _ in 0..MAX_PASSES {
                 let left = group.all_processes();
                 if left.is_empty() {

@@ -411,7 +411,9 @@ impl LogPipe {
             self.segment.read_exact_at(&mut tail, end - TAIL)?;
             self.segment.write_all_at(&tail, DATA)?;
             self.base = self.base.wrapping_add(self.next - DATA - TAIL);
-            (self.next, self.consumed, self.punched) = (DATA + TAIL, DATA + TAIL, DATA);
+            self.next = DATA + TAIL;
+            self.consumed = DATA + TAIL;
+            self.punched = DATA;
             // Write the header first, so that a crash in between repeats output instead of losing
             // it.
             self.write_header()?;

@@ -267,8 +267,10 @@ impl Client {
 
         let place = &mut table.slots[slot as usize];
         place.defined = Some(Box::new(Definition { details, in_file, in_flight, retry }));
-        (place.generation, place.stage, place.pid, place.pending_main_pid) =
-            (generation, SlotState::Requested, 0, None);
+        place.generation = generation;
+        place.stage = SlotState::Requested;
+        place.pid = 0;
+        place.pending_main_pid = None;
         place.staging = watch.map_or(Staging::None, Staging::Waiting);
         table.set_sink(slot, Some(std::mem::replace(sink, Box::new(drop))));
         self.supersede_hook(table, &program.path, slot);
@@ -334,7 +336,9 @@ impl Client {
         group.mark_killed();
         let place = &mut table.slots[slot as usize];
         let Some(sink) = place.sink.take() else { return false };
-        (place.stage, place.ack_due, place.staging) = (SlotState::Idle, true, Staging::None);
+        place.stage = SlotState::Idle;
+        place.ack_due = true;
+        place.staging = Staging::None;
         // The keeper accepts each generation only once per slot, so free the slot first.
         self.release_slot(&mut table, slot);
         drop(table);
@@ -617,8 +621,9 @@ impl Client {
         let Table { remover, children, .. } = &mut *table;
         if let (Some(remover), Some(child)) = (remover, children.get_mut(path))
             && child.generation == generation
+            && let Some(group) = child.group.take()
         {
-            child.group.take().into_iter().for_each(|group| remover.remove(group));
+            remover.remove(group);
         }
     }
 

@@ -225,7 +225,9 @@ impl Table {
 
     /// Disables the retry of the start in this slot, because woodward is signalling it on purpose.
     pub fn cancel_retry(&mut self, slot: u32) {
-        self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.retry = None);
+        if let Some(defined) = &mut self.slots[slot as usize].defined {
+            defined.retry = None;
+        }
     }
 
     /// Adds an entry from the keeper's snapshot. Returns it as a [`Found`] if it is a main process
@@ -314,8 +316,10 @@ impl Table {
         let slot = self.free.pop_first()?;
         self.register_name(path, role, slot);
         let place = &mut self.slots[slot as usize];
-        (place.path, place.role, place.generation, place.stage) =
-            (path.clone(), role, 0, SlotState::Idle);
+        place.path = path.clone();
+        place.role = role;
+        place.generation = 0;
+        place.stage = SlotState::Idle;
         Some(slot)
     }
 

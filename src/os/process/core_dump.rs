@@ -129,7 +129,9 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
     for part in pattern {
         let text = part.to_string_lossy();
         if !text.contains(ANY) {
-            paths.iter_mut().for_each(|path| path.push(part));
+            for path in &mut paths {
+                path.push(part);
+            }
             continue;
         }
         let entries = paths.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();

@@ -197,9 +197,9 @@ impl CredentialStore {
         let kept: HashSet<PathBuf> =
             paths().iter().map(|path| root.join(directory_name(path))).collect();
         let entries = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
-        entries
-            .filter(|directory| !kept.contains(directory))
-            .for_each(|directory| remove_directory(&directory));
+        for directory in entries.filter(|directory| !kept.contains(directory)) {
+            remove_directory(&directory);
+        }
         let _ = fs::remove_dir(root);
     }
 }

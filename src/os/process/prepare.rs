@@ -79,7 +79,9 @@ async fn prepare_in_background(program: Arc<Program>) -> Result<PathBuf, SpawnEr
     let search = move || {
         // The child reports any error on these paths. All that matters here is that their file
         // systems respond.
-        used_by_child(&its).for_each(|path| drop(hang::blocking_stat(&path)));
+        for path in used_by_child(&its) {
+            let _ = hang::blocking_stat(&path);
+        }
         program::search(&its, hang::blocking_stat)?.ok_or_else(|| SpawnError::Step {
             step: "program search".to_owned(),
             source: hang::timed_out(),

@@ -238,7 +238,9 @@ impl Process {
         let watched =
             unsafe { AsyncFd::register_with_interest(self.pidfd.as_fd(), Interest::READABLE) };
         match watched {
-            Ok(watched) => drop(watched.readable().await),
+            Ok(watched) => {
+                let _ = watched.readable().await;
+            }
             Err(_) => std::future::pending().await,
         }
     }

@@ -110,7 +110,9 @@ impl Settings {
     /// Encodes the settings as one line of JSON. JSON cannot hold raw bytes, so each path is
     /// converted to its escaped text form.
     fn encode(mut self) -> serde_json::Result<Vec<u8>> {
-        self.paths().for_each(|path| *path = encoding::from_path(path).into());
+        for path in self.paths() {
+            *path = encoding::from_path(path).into();
+        }
         let mut line = serde_json::to_vec(&self)?;
         line.push(b'\n');
         Ok(line)
@@ -118,7 +120,9 @@ impl Settings {
 
     fn decode(line: &str) -> serde_json::Result<Settings> {
         let mut settings: Settings = serde_json::from_str(line)?;
-        settings.paths().for_each(|path| *path = encoding::to_path(&path.to_string_lossy()));
+        for path in settings.paths() {
+            *path = encoding::to_path(&path.to_string_lossy());
+        }
         Ok(settings)
     }
 
@@ -190,7 +194,9 @@ pub(super) fn wrap(
     let own = [NAME.to_owned(), VERB.to_owned(), exe.to_string(), socket.to_string()];
     image.arguments =
         own.into_iter().map(String::into_bytes).chain([file]).chain(arguments).collect();
-    (image.ids, image.umask, image.directory) = (None, None, None);
+    image.ids = None;
+    image.umask = None;
+    image.directory = None;
     image.limits.clear();
 }
 

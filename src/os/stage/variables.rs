@@ -45,7 +45,9 @@ pub(super) fn restored() -> Vec<CString> {
     for (name, value) in env::vars_os().filter(|(name, _)| name != LIBRARY_PATH) {
         let (name, value) = (name.into_vec(), value.into_vec());
         match name.strip_prefix(PREFIX) {
-            Some(own) => drop(all.insert(own.to_vec(), value)),
+            Some(own) => {
+                all.insert(own.to_vec(), value);
+            }
             None => added.push((name, value)),
         }
     }

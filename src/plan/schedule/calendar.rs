@@ -151,7 +151,10 @@ impl Calendar {
                         }
                         // Only a repeated hour could still match, and there is none within a day.
                         None if at - from > 86_400 => return None,
-                        _ => (within, from) = (change.timestamp(), at),
+                        _ => {
+                            within = change.timestamp();
+                            from = at;
+                        }
                     }
                 }
                 (Some(local), _) => {

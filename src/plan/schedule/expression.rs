@@ -145,8 +145,8 @@ impl Expression {
         {
             let (minute, second) = after.split_once(':').unwrap_or((after, "0"));
             parsed.hours = list(hour, HOUR)?;
-            (parsed.minutes, parsed.has_minute_step) =
-                (list(minute, MINUTE)?, minute.contains('/'));
+            parsed.minutes = list(minute, MINUTE)?;
+            parsed.has_minute_step = minute.contains('/');
             parsed.seconds = list(second, SECOND)?;
             words = rest;
         }

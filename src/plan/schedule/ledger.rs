@@ -79,7 +79,9 @@ impl JobLedger {
 
     /// Marks all due times up to `due` as settled.
     pub(crate) fn settle(&mut self, due: i64) {
-        (self.settled, self.queued, self.obstacle) = (due, false, None);
+        self.settled = due;
+        self.queued = false;
+        self.obstacle = None;
     }
 
     /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did

@@ -82,7 +82,10 @@ impl Schedule {
             let middle = next + (high - next) / 2;
             match self.next(middle).filter(|later| *later <= high) {
                 Some(later) => low = later,
-                None => (low, high) = (next, middle),
+                None => {
+                    low = next;
+                    high = middle;
+                }
             }
         }
         low

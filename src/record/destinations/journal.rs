@@ -177,9 +177,11 @@ impl JobHandler for JournalWriter {
                 });
                 batch.source.count_dropped(lost);
             }
-            Job::Facts(facts) => facts.iter().for_each(|fact| {
-                self.send(&encode_event(fact));
-            }),
+            Job::Facts(facts) => {
+                for fact in facts.iter() {
+                    self.send(&encode_event(fact));
+                }
+            }
             Job::Diagnostic(record) => {
                 self.send(&record);
             }

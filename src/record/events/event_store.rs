@@ -108,7 +108,9 @@ impl EventStore {
         let until = *kept.select_nth_unstable(eighth).1;
         self.paths.retain(|_, facts| {
             let old = facts.iter("").take_while(|entry| entry.seq <= until).count();
-            (0..old).for_each(|_| facts.pop_front());
+            for _ in 0..old {
+                facts.pop_front();
+            }
             facts.len() > 0
         });
         self.notable.retain(|path| self.paths.contains_key(path));

@@ -74,7 +74,9 @@ pub(in crate::record) fn for_each_event(
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let facts = bytes.split(|byte| *byte == b'\n').filter_map(decode);
-        facts.for_each(|(line, json)| each(line, json));
+        for (line, json) in facts {
+            each(line, json);
+        }
     }
     Ok(())
 }

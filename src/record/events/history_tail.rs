@@ -186,7 +186,8 @@ pub(in crate::record) fn backwards(
                 }
             }
             block.truncate(cut);
-            (end, carried) = (start, block);
+            end = start;
+            carried = block;
         }
     }
     Ok(ControlFlow::Continue(()))

@@ -73,7 +73,9 @@ impl RecentEvents {
             let old = history::files(&events_file(run))
                 .into_iter()
                 .chain([alerted_file(run), history_marker(run)]);
-            old.for_each(|file| drop(std::fs::remove_file(file)));
+            for file in old {
+                let _ = std::fs::remove_file(file);
+            }
             let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
         }
         let mut facts = Vec::new();

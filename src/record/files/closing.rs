@@ -74,7 +74,9 @@ impl Record {
         });
         flush(&self.0.logger, &files).await;
 
-        files.iter().for_each(|file| file.log.pause());
+        for file in &files {
+            file.log.pause();
+        }
         let closed = ClosedLogs { record: self.clone(), files };
         close(&closed.files);
         flush(&self.0.logger, &closed.files).await;
@@ -91,7 +93,9 @@ impl Drop for ClosedLogs {
         runtime.spawn(boxed(async move {
             // The last lines of the hook must not be reported as lost because the disk is gone.
             flush(&logger, &files).await;
-            files.iter().for_each(|file| file.log.resume());
+            for file in &files {
+                file.log.resume();
+            }
             close(&files);
         }));
     }

@@ -98,7 +98,8 @@ impl LossTrackingFile {
         match result {
             Ok(()) if missed == 0 => AppendOutcome::Written,
             Ok(()) => {
-                (self.missed, self.reported) = (0, 0);
+                self.missed = 0;
+                self.reported = 0;
                 AppendOutcome::Recovered { missed }
             }
             Err(PartialWrite { written, error }) => {

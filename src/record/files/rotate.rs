@@ -164,7 +164,9 @@ impl RotatingFile {
         {
             tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
         }
-        (self.max_size, self.keep, self.access) = (max_size, keep, Some(access));
+        self.max_size = max_size;
+        self.keep = keep;
+        self.access = Some(access);
     }
 
     pub(in crate::record) fn path(&self) -> &Path {

@@ -55,7 +55,8 @@ impl Spans {
             let allowed = (now.saturating_sub(latest) / PRECISION).max(EXACT);
             let merge = span.inode == next.inode && latest - earliest <= allowed;
             if merge {
-                (span.earliest, span.latest) = (earliest, latest);
+                span.earliest = earliest;
+                span.latest = latest;
             }
             merge
         });

@@ -51,7 +51,9 @@ impl FileCursor {
         warnings: &mut Warnings,
     ) -> Option<FileCursor> {
         let (parts, failures) = rotated::open(&file.name);
-        failures.iter().for_each(|(name, error)| warnings.unreadable(name.display(), error));
+        for (name, error) in &failures {
+            warnings.unreadable(name.display(), error);
+        }
         let regions = VecDeque::from(rotated::regions(&parts, &file.spans));
         (!regions.is_empty()).then(|| FileCursor {
             name: file.name.clone(),
@@ -199,7 +201,8 @@ impl Cursor for FileCursor {
             if self.has_stream
                 && let Some((word @ (b"stdout " | b"stderr "), rest)) = text.split_at_checked(7)
             {
-                (stream, text) = (Some(if word == b"stdout " { "stdout" } else { "stderr" }), rest);
+                stream = Some(if word == b"stdout " { "stdout" } else { "stderr" });
+                text = rest;
             }
 
             let line = &mut entry.line;
@@ -218,7 +221,9 @@ impl Cursor for FileCursor {
                 warnings.imprecise_file(&self.name, earliest, latest);
             }
 
-            (line.seq, line.generation, line.at) = (0, 0, if is_exact { earliest } else { 0 });
+            line.seq = 0;
+            line.generation = 0;
+            line.at = if is_exact { earliest } else { 0 };
             line.path.clone_from(&self.label);
             if line.stream.as_deref() != stream {
                 line.stream = stream.map(str::to_owned);
@@ -241,7 +246,8 @@ struct Block {
 
 impl Block {
     fn clear(&mut self) {
-        (self.unsearched, self.incomplete) = (0..0, 0..0);
+        self.unsearched = 0..0;
+        self.incomplete = 0..0;
     }
 
     fn lines(&self) -> &[u8] {
@@ -269,8 +275,8 @@ impl Block {
                 None => {}
             }
         };
-        (self.unsearched, self.incomplete) =
-            (0..strip_colours(&mut self.buffer[..end]), end..filled);
+        self.unsearched = 0..strip_colours(&mut self.buffer[..end]);
+        self.incomplete = end..filled;
         Ok(end > 0)
     }
 

@@ -63,7 +63,8 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // A rotation while the files are being opened can hide one of them.
     for _ in 0..10 {
         let before = (list_file_names(&current), inode());
-        (parts, failures) = (Vec::new(), Vec::new());
+        parts = Vec::new();
+        failures = Vec::new();
         for (name, number, decompressor) in before.0.iter().cloned() {
             let opened = directory.resolve(&name).and_then(|entry| open_regular(&entry));
             let name = directory.path().join(name);

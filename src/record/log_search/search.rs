@@ -243,9 +243,9 @@ impl<'a> Search<'a> {
                 _ if filter.since >= store.opened => None,
                 _ => past.earlier_run.get(&store.path).copied(),
             };
-            until
-                .into_iter()
-                .for_each(|until| search.warnings.add_gap(&store.path, until, GapCause::Memory));
+            if let Some(until) = until {
+                search.warnings.add_gap(&store.path, until, GapCause::Memory);
+            }
         }
 
         search.filter_memory(stores, &mut memory);
@@ -358,9 +358,9 @@ impl<'a> Search<'a> {
         drop_later_lines(&mut lines, memory, opened);
 
         let mut known: HashMap<(u64, &str, &str), usize> = HashMap::new();
-        memory
-            .iter()
-            .for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
+        for line in memory.iter() {
+            *known.entry((line.at, &line.path, &line.text)).or_default() += 1;
+        }
         // Memory has the newest of several equal lines.
         let mut is_known = Vec::new();
         for line in lines.iter().rev() {
@@ -376,9 +376,9 @@ impl<'a> Search<'a> {
         self.cursors.push(Box::new(lines.into_iter()));
 
         if let Some(until) = rotated_before.filter(|until| self.asks_for(*until)) {
-            streams.iter().for_each(|stream| {
-                self.warnings.add_gap(&stream.store.path, until, GapCause::File)
-            });
+            for stream in streams {
+                self.warnings.add_gap(&stream.store.path, until, GapCause::File);
+            }
         }
         Ok(())
     }
@@ -436,7 +436,9 @@ impl<'a> Search<'a> {
 
     /// Skips most lines that cannot be among the last `count`. The filter must select every line.
     pub fn skip_to_last(&mut self, count: usize) {
-        self.cursors.iter_mut().for_each(|cursor| cursor.skip_to_last(count));
+        for cursor in &mut self.cursors {
+            cursor.skip_to_last(count);
+        }
     }
 
     /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the
@@ -469,7 +471,9 @@ impl<'a> Search<'a> {
 fn drop_later_lines(lines: &mut Vec<Line>, memory: &[Line], opened: HashMap<&str, u64>) {
     let mut later_from = opened;
     for line in memory {
-        later_from.get_mut(&*line.path).into_iter().for_each(|from| *from = line.at + 1);
+        if let Some(from) = later_from.get_mut(&*line.path) {
+            *from = line.at + 1;
+        }
     }
 
     lines.reverse();

@@ -50,7 +50,10 @@ impl Warnings {
     /// Notes that a line was shown although it may be outside the range.
     pub fn imprecise_file(&mut self, file: &Path, earliest: u64, latest: u64) {
         match self.imprecise.iter_mut().rfind(|(known, ..)| known.as_os_str() == file.as_os_str()) {
-            Some((_, from, to)) => (*from, *to) = (earliest.min(*from), latest.max(*to)),
+            Some((_, from, to)) => {
+                *from = earliest.min(*from);
+                *to = latest.max(*to);
+            }
             None => self.imprecise.push((file.to_owned(), earliest, latest)),
         }
     }
@@ -75,7 +78,9 @@ impl Warnings {
     /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`,
     /// where the result begins.
     pub fn print(self, from: u64) {
-        self.groups(from).into_iter().for_each(|(warnings, hint)| print(warnings, hint));
+        for (warnings, hint) in self.groups(from) {
+            print(warnings, hint);
+        }
     }
 
     /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last
@@ -105,7 +110,8 @@ impl Warnings {
         for (path, until, loss) in &self.gaps {
             let (_, latest, count) =
                 alike.entry((*loss, *until == u64::MAX)).or_insert((path, 0, 0));
-            (*latest, *count) = ((*until).max(*latest), *count + 1);
+            *latest = (*until).max(*latest);
+            *count += 1;
         }
         let gaps = alike.into_iter().map(|((loss, _), (path, until, count))| {
             let services = if count == 1 { path.clone() } else { format!("{path} and {} more", count - 1) };
@@ -143,7 +149,9 @@ impl Warnings {
 }
 
 fn print(warnings: Vec<String>, hint: Option<&str>) {
-    warnings.iter().take(MAX_SHOWN).for_each(|text| print_stderr(format_args!("warning: {text}")));
+    for text in warnings.iter().take(MAX_SHOWN) {
+        print_stderr(format_args!("warning: {text}"));
+    }
     if warnings.len() > MAX_SHOWN {
         print_stderr(format_args!(
             "warning: {} similar warnings are not shown",

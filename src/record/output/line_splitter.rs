@@ -236,7 +236,9 @@ impl LineSplitter {
             let rest = bytes.split_off(before + place - done);
             self.process_bytes(bytes, start + *place as u64);
             self.switch_origin(*turn);
-            (bytes, done, before) = (rest, *place, 0);
+            bytes = rest;
+            done = *place;
+            before = 0;
         }
         self.process_bytes(bytes, piece.position);
 

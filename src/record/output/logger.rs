@@ -353,7 +353,9 @@ impl LoggerThread {
                 Some(due) if due <= now => {
                     self.poll_pipe(token, false);
                 }
-                Some(_) => drop(self.with_deadline.insert(token)),
+                Some(_) => {
+                    self.with_deadline.insert(token);
+                }
                 None => {}
             }
         }

@@ -53,7 +53,8 @@ impl Pacing {
         if pause < MIN_PAUSE {
             pause = Duration::ZERO;
         }
-        (self.began, self.continuous_until) = (began, ended + pause + MAX_GAP);
+        self.began = began;
+        self.continuous_until = ended + pause + MAX_GAP;
         pause
     }
 }

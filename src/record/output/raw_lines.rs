@@ -60,7 +60,8 @@ impl RawLines {
             };
             complete.append(&mut line.held);
             complete.push(b'\n');
-            (line.received, bytes) = (0, &bytes[newline + 1..]);
+            line.received = 0;
+            bytes = &bytes[newline + 1..];
         }
         complete
     }

@@ -378,7 +378,9 @@ impl Source {
     /// Returns the last `n` lines read at or after `since`.
     pub(in crate::record) fn last(&self, n: usize, since: ReadTime) -> Vec<(ReadTime, Line)> {
         let mut lines = self.ring.locked().last(n, since, &self.path);
-        lines.iter_mut().for_each(|(_, line)| line.stream = self.stream());
+        for (_, line) in &mut lines {
+            line.stream = self.stream();
+        }
         lines
     }
 
@@ -387,7 +389,8 @@ impl Source {
         let text = if let Some(Probe::Log(text)) = ready { Some(text) } else { None };
         let mut waiters = self.waiters.locked();
         if waiters.ready_text.as_ref() != text {
-            (waiters.ready_text, waiters.ready_generation) = (text.cloned(), None);
+            waiters.ready_text = text.cloned();
+            waiters.ready_generation = None;
         }
     }
 

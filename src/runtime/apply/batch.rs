@@ -103,7 +103,8 @@ impl Batch {
         if let Some(proposal) =
             self.proposals.iter_mut().find(|proposal| proposal.source.id == tree)
         {
-            (proposal.revision, proposal.is_joined) = (revision, is_joined);
+            proposal.revision = revision;
+            proposal.is_joined = is_joined;
         }
     }
 
@@ -326,7 +327,9 @@ impl Applier<'_> {
         self.runtime.wait_for_compared_files().await;
 
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
-        proposals.iter_mut().for_each(|proposal| proposal.skips_trials = terms.skips_trials);
+        for proposal in proposals.iter_mut() {
+            proposal.skips_trials = terms.skips_trials;
+        }
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
             if source_of(earlier, id).is_none()
                 && self.runtime.plan_headers().iter().any(|plan| *plan.tree.id == **id)

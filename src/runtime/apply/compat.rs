@@ -90,7 +90,8 @@ impl Proposal {
     pub(super) fn make_exact(&mut self) {
         self.is_exact = true;
         for build in self.builds.values_mut() {
-            (build.is_restored, build.is_stale) = (true, false);
+            build.is_restored = true;
+            build.is_stale = false;
         }
     }
 

@@ -45,14 +45,18 @@ pub(in crate::runtime) fn of_tree(
 /// Returns the digest of a request from the digests of its trees.
 fn of_request<'a>(trees: impl IntoIterator<Item = &'a String>) -> String {
     let mut hasher = DefaultHasher::new();
-    trees.into_iter().for_each(|tree| tree.hash(&mut hasher));
+    for tree in trees {
+        tree.hash(&mut hasher);
+    }
     format!("{:016x}", hasher.finish())
 }
 
 /// Replaces the digest of each tree of a dry run with the digest of the whole request.
 pub(super) fn publish(reloads: &mut [Reload]) {
     let whole = of_request(reloads.iter().filter_map(|reload| reload.forecast.digest.as_ref()));
-    reloads.iter_mut().for_each(|reload| reload.forecast.digest = Some(whole.clone()));
+    for reload in reloads.iter_mut() {
+        reload.forecast.digest = Some(whole.clone());
+    }
 }
 
 /// Fails unless the digests of `trees` add up to one of the digests that the client expects.

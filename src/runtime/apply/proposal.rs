@@ -212,7 +212,8 @@ pub(super) fn restore(
     let mut overrides = None;
     let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
     if reading.plan.is_none() {
-        (options, overrides) = (applied.options_for(snapshot, None), Some(None));
+        options = applied.options_for(snapshot, None);
+        overrides = Some(None);
         (reading, keys) = tree::read_for_apply(&source.file, &options);
     }
     let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();

@@ -48,7 +48,9 @@ impl Proposal {
         self.options.files.record_named(file, recorded);
         let plan = Arc::make_mut(&mut self.plan);
         plan.version = new.version;
-        plan.workers.iter_mut().zip(new.workers).for_each(|(worker, new)| worker.files = new.files);
+        for (worker, new) in plan.workers.iter_mut().zip(new.workers) {
+            worker.files = new.files;
+        }
         true
     }
 }

@@ -104,7 +104,9 @@ impl Changes {
                 match updates.next().await {
                     Update::Finished(result) => break result,
                     // The client may never come back.
-                    update => drop(client.send(update)),
+                    update => {
+                        let _ = client.send(update);
+                    }
                 }
             };
 

@@ -221,7 +221,9 @@ impl Changes {
             if terms.dry || changes.runtime.applied.load().sources().is_empty() {
                 let previewed = changes.applier().dry_run(operation, &terms).await;
                 let result = previewed.map(|updates| {
-                    updates.into_iter().for_each(|update| drop(follower.send(update)))
+                    for update in updates {
+                        let _ = follower.send(update);
+                    }
                 });
                 // The client may have disconnected.
                 return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
@@ -245,7 +247,8 @@ impl Changes {
             let machine = changes.revisions.lock().await;
             changes.progress.with_pending(machine.next_id(), |pending| {
                 pending.saved_request = deferral::SavedRequest::of(&operation);
-                (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
+                pending.request = Some((operation, terms));
+                pending.follower = Some(follower);
             });
 
             let mut events = changes.accept_ready_starts(&machine);
@@ -314,10 +317,9 @@ impl Changes {
 
         self.watch_for_recovery(&Machine::default(), &machine);
         let soon = clock::now().0 + GRACE_AFTER_RESTART;
-        machine
-            .changes
-            .iter_mut()
-            .for_each(|it| it.order.deadline = it.order.deadline.map(|at| at.max(soon)));
+        for it in &mut machine.changes {
+            it.order.deadline = it.order.deadline.map(|at| at.max(soon));
+        }
         let mut events = vec![Event::Started { trees, origin, is_cold }];
         events.extend(undo.map(Event::Undoable));
         events.extend(self.fail_lost_deploys(&machine));
@@ -350,7 +352,9 @@ impl Changes {
             .changes
             .iter()
             .filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
-        following.for_each(|change| self.progress.notify(change.id, update()));
+        for change in following {
+            self.progress.notify(change.id, update());
+        }
     }
 
     pub(super) async fn feed(&self, event: Event) {
@@ -398,23 +402,31 @@ impl Changes {
         for (tree, text) in self.revisions.store().write(&before, &machine, snapshots).await {
             self.runtime.record.fact(notice(&tree, text));
         }
-        report::events(&before, &machine)
-            .into_iter()
-            .for_each(|event| self.runtime.record.fact(event));
+        for event in report::events(&before, &machine) {
+            self.runtime.record.fact(event);
+        }
         self.runtime.record.flush_events();
         self.revisions.publish(&machine);
         self.runtime.review_saved();
         self.progress.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
         self.watch_for_recovery(&before, &machine);
-        effects.into_iter().for_each(|effect| self.perform(effect));
+        for effect in effects {
+            self.perform(effect);
+        }
     }
 
     fn perform(&self, effect: Effect) {
         let changes = self.clone();
         match effect {
-            Effect::Check(id) => drop(spawn(async move { changes.check(id).await })),
-            Effect::Prepare(id) => drop(spawn(async move { changes.prepare(id).await })),
-            Effect::Commit(id) => drop(spawn(async move { changes.commit(id).await })),
+            Effect::Check(id) => {
+                spawn(async move { changes.check(id).await });
+            }
+            Effect::Prepare(id) => {
+                spawn(async move { changes.prepare(id).await });
+            }
+            Effect::Commit(id) => {
+                spawn(async move { changes.commit(id).await });
+            }
             Effect::Abort(id) => {
                 _ = self.progress.with_pending(id, |pending| pending.abort.send_replace(true))
             }
@@ -469,10 +481,9 @@ impl Changes {
         }
         events.push(Event::Checked { id, trees });
 
-        batch
-            .announcements
-            .iter()
-            .for_each(|it| self.progress.notify(id, Update::Event(it.clone())));
+        for it in &batch.announcements {
+            self.progress.notify(id, Update::Event(it.clone()));
+        }
         self.progress.with_pending(id, |pending| {
             pending.restores.clone_from(&batch.restores);
             pending.batch = Some(batch);
@@ -529,7 +540,9 @@ impl Changes {
             id,
             Update::Switched { forecasts, waits, revisions, events, facts: Some(facts) },
         );
-        all_notices.into_iter().for_each(|notice| self.runtime.record.fact(notice));
+        for notice in all_notices {
+            self.runtime.record.fact(notice);
+        }
         self.progress.notify_apply_finished();
         self.feed(Event::Committed { id }).await;
     }
@@ -670,7 +683,9 @@ impl Changes {
         }
 
         let Some(follower) = pending.follower else { return };
-        notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
+        for notice in notices {
+            let _ = follower.send(Update::Event(notice));
+        }
         for part in
             change.parts.iter().filter(|part| part.role == Role::Removes && part.is_switched)
         {

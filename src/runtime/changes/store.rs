@@ -270,9 +270,9 @@ impl Store {
             changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
 
         self.write_run_state(durable, machine, &snapshots);
-        changed
-            .iter()
-            .for_each(|(tree, ledger, _)| self.put_tree(durable, tree, ledger, &snapshots));
+        for (tree, ledger, _) in &changed {
+            self.put_tree(durable, tree, ledger, &snapshots);
+        }
         drop(snapshots);
 
         let mut news = Vec::new();

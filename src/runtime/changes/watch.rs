@@ -82,7 +82,9 @@ async fn next_phase(done: &mut Option<oneshot::Receiver<Reply>>) -> Phase {
 fn include(judge: &mut Judge, paths: Vec<String>) -> bool {
     let children = &mut judge.goal.affected.children;
     let known = children.len();
-    paths.into_iter().for_each(|path| _ = children.entry(path).or_default());
+    for path in paths {
+        _ = children.entry(path).or_default();
+    }
     children.len() > known
 }
 
@@ -270,9 +272,13 @@ impl Changes {
                     }
 
                     match self.runtime.finish_port_check(ports, &judge.goal, tree).await {
-                        Ok(doubts) => doubts.iter().for_each(|port| {
-                            self.notify_followers(tree, subject, || Update::Event(port.notice()))
-                        }),
+                        Ok(doubts) => {
+                            for port in &doubts {
+                                self.notify_followers(tree, subject, || {
+                                    Update::Event(port.notice())
+                                });
+                            }
+                        }
                         Err((path, why)) => {
                             return Some(Err(ChangeFault::NotUp {
                                 history: why.clone(),

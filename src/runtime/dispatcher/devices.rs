@@ -51,7 +51,8 @@ impl Dispatcher {
             DeviceEvent::Present(identity) => {
                 // The state log gets the identity in this turn, before the engine can start a
                 // dependent.
-                (details.notified.device, details.notified.status) = (Some(identity), None);
+                details.notified.device = Some(identity);
+                details.notified.status = None;
                 details.notified.unobserved = None;
                 if is_waiting {
                     worker.mark_ready();

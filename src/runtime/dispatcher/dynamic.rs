@@ -144,7 +144,9 @@ impl Dispatcher {
         let Some((prepared, progress)) = self.dynamic.requested.remove(&request) else { return };
 
         if let Prepared::Branch(mut definition) = prepared {
-            definition.paths().for_each(|path| self.annotations.forget(path));
+            for path in definition.paths() {
+                self.annotations.forget(path);
+            }
             definition.install(&mut self.table, &self.tasks);
             self.publisher.reorder();
             self.dynamic.definitions.insert(path.clone(), definition);
@@ -163,7 +165,9 @@ impl Dispatcher {
         }
         match self.dynamic.definitions.remove(path) {
             Some(definition) => {
-                definition.paths().rev().for_each(|path| self.retire(path));
+                for path in definition.paths().rev() {
+                    self.retire(path);
+                }
                 definition.uninstall(&mut self.table, &self.tasks);
                 self.publisher.reorder();
             }

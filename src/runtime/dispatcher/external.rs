@@ -426,8 +426,8 @@ impl Dispatcher {
             });
             let uses =
                 follower.claim.uses.take().or_else(|| self.joined_life(path)).filter(|_| restarts);
-            (follower.claim, follower.lost_since) =
-                (Claim { stopping: uses.is_some(), uses, ..Claim::default() }, None);
+            follower.claim = Claim { stopping: uses.is_some(), uses, ..Claim::default() };
+            follower.lost_since = None;
             return;
         };
 
@@ -669,10 +669,9 @@ impl Dispatcher {
                 let since = *follower.lost_since.get_or_insert(now);
                 let Some(timeout) = follower.lost_timeout.filter(|timeout| since + *timeout <= now)
                 else {
-                    follower
-                        .lost_timeout
-                        .iter()
-                        .for_each(|timeout| self.directory.wake_at(since + *timeout));
+                    if let Some(timeout) = &follower.lost_timeout {
+                        self.directory.wake_at(since + *timeout);
+                    }
                     return self.use_provider(worker, follower, used, Some(why));
                 };
                 let offer = Offer {
@@ -719,7 +718,8 @@ impl Dispatcher {
             || notified.unobserved.as_deref() != lost.as_deref()
         {
             notified.unobserved = lost.as_deref().map(Box::from);
-            (notified.provider, notified.status) = (used, status);
+            notified.provider = used;
+            notified.status = status;
             self.notification_changed(worker.generation);
         }
         if is_ready && worker.awaits_provider() {

@@ -118,7 +118,9 @@ impl Dispatcher {
         self.record_pending_facts();
 
         let paths = self.engine.rows().into_iter().map(|row| self.engine.path(row.path));
-        paths.filter(|path| is_within(path, group)).for_each(|path| self.annotations.forget(&path));
+        for path in paths.filter(|path| is_within(path, group)) {
+            self.annotations.forget(&path);
+        }
         self.feed_engine(Input::ForgetTree(group.into()));
         self.trees.not_ready.retain(|tree| *tree != root);
 
@@ -141,7 +143,9 @@ impl Dispatcher {
             let of_group = |live: &&super::LiveGeneration| {
                 ChildPath::new(&live.worker.child.path).tree() == group
             };
-            self.live.values().filter(of_group).for_each(|live| live.worker.kill());
+            for live in self.live.values().filter(of_group) {
+                live.worker.kill();
+            }
         }
         self.request(group, Verb::StopTree);
     }
@@ -155,7 +159,9 @@ impl Dispatcher {
             .iter()
             .map(|(group, group_run)| (group.clone(), group_run.epoch))
             .collect();
-        active.iter().for_each(|(group, epoch)| self.deactivate(group, *epoch, true));
+        for (group, epoch) in &active {
+            self.deactivate(group, *epoch, true);
+        }
     }
 
     /// Intercepts an operator's start or stop of a group's root, because the cluster must learn of

@@ -412,7 +412,9 @@ impl Dispatcher {
             inbox,
         };
 
-        plans.into_iter().for_each(|plan| dispatcher.table.add(plan));
+        for plan in plans {
+            dispatcher.table.add(plan);
+        }
         dispatcher.start_or_take_over(remembered);
         dispatcher.context.faults.resume_leftover_paused();
         dispatcher.inbox.request_turn();
@@ -515,8 +517,12 @@ impl Dispatcher {
         for (answer, reply) in self.requests.answered.drain(..) {
             // The client may have disconnected.
             match answer {
-                ReplyChannel::Plain(answer) => drop(answer.send(reply)),
-                ReplyChannel::Addition(answer) => drop(answer.send(Ok(reply))),
+                ReplyChannel::Plain(answer) => {
+                    let _ = answer.send(reply);
+                }
+                ReplyChannel::Addition(answer) => {
+                    let _ = answer.send(Ok(reply));
+                }
             }
         }
 
@@ -553,7 +559,9 @@ impl Dispatcher {
                 let id = self.requests.register(ReplyChannel::Plain(answer));
                 self.feed_engine(Event::Request { id, path, verb });
             }
-            Input::CopyEngine(answer) => drop(answer.send(Box::new(self.engine.clone()))),
+            Input::CopyEngine(answer) => {
+                let _ = answer.send(Box::new(self.engine.clone()));
+            }
             Input::Impact { path, verb, answer } => {
                 drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
             }
@@ -572,7 +580,9 @@ impl Dispatcher {
                 self.act(&path, action, &who, answer)
             }
             // The client may have disconnected.
-            Input::FindService { path, answer } => drop(answer.send(self.find_service(&path))),
+            Input::FindService { path, answer } => {
+                let _ = answer.send(self.find_service(&path));
+            }
             Input::ForwardSignal { path, signal, answer } => {
                 self.forward_signal(&path, signal, answer)
             }
@@ -591,7 +601,9 @@ impl Dispatcher {
             Input::StartAfterStop { tree } => self.start_after_stop(&tree),
             Input::KillAll => {
                 self.trees.shutdown = ShutdownState::Killing;
-                self.live.values().for_each(|live| live.worker.kill());
+                for live in self.live.values() {
+                    live.worker.kill();
+                }
                 self.end_all_pauses();
             }
             #[cfg(test)]
@@ -602,7 +614,9 @@ impl Dispatcher {
             #[cfg(test)]
             Input::PanicWorker { path } => {
                 let of_path = |live: &&LiveGeneration| *live.worker.child.path == *path;
-                self.live.values().filter(of_path).for_each(|live| live.worker.inject_panic());
+                for live in self.live.values().filter(of_path) {
+                    live.worker.inject_panic();
+                }
             }
         }
     }

@@ -59,7 +59,9 @@ impl Dispatcher {
         else {
             return false;
         };
-        (child.state, child.wanted, child.starts) = (SavedState::Waiting, true, true);
+        child.state = SavedState::Waiting;
+        child.wanted = true;
+        child.starts = true;
         true
     }
 

@@ -367,7 +367,9 @@ impl Dispatcher {
         let inbox = self.inbox.clone();
         let notify = self.context.notify.as_ref().map(NotifyServer::restorer);
         self.persistence.state_log.watch(move || {
-            notify.iter().for_each(|restore| restore());
+            if let Some(restore) = &notify {
+                restore();
+            }
             inbox.request_turn();
         });
     }

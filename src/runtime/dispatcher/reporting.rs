@@ -131,7 +131,9 @@ impl Dispatcher {
     /// Records the queued facts in order.
     pub(super) fn record_pending_facts(&mut self) {
         let mut pending = std::mem::take(&mut self.queues.pending_facts);
-        pending.drain(..).for_each(|fact| self.record_fact(&fact));
+        for fact in pending.drain(..) {
+            self.record_fact(&fact);
+        }
         self.queues.pending_facts = pending;
     }
 
@@ -210,7 +212,8 @@ impl Dispatcher {
         let secrets = secrets(&plans, &path);
         let mut error = live.and_then(|live| failure_details(live, fact.what));
         if let Some(error) = &mut error {
-            (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
+            error.text = hide(secrets, &error.text);
+            error.short = hide(secrets, &error.short);
         }
 
         let mut extras = Extras {
@@ -349,7 +352,9 @@ impl Dispatcher {
         }
 
         self.record.fact(line);
-        leftovers.into_iter().chain(job_event).for_each(|fact| self.record.fact(fact));
+        for fact in leftovers.into_iter().chain(job_event) {
+            self.record.fact(fact);
+        }
         self.note_for_evidence(fact);
     }
 

@@ -83,7 +83,8 @@ impl Dispatcher {
             && task.restart != spec::Restart::Temporary;
         if planned.is_some() || would_crash {
             child.state = if is_kept_down { SavedState::Down } else { SavedState::Waiting };
-            (child.stops, child.starts) = (false, !is_kept_down);
+            child.stops = false;
+            child.starts = !is_kept_down;
             child.wanted = !saved.stopped;
             saved.parked = None;
         }
@@ -105,7 +106,9 @@ impl Dispatcher {
         } = remembered;
 
         self.persistence.restored_notifications = notified;
-        annotations.into_values().for_each(|saved| self.annotations.restore(saved));
+        for saved in annotations.into_values() {
+            self.annotations.restore(saved);
+        }
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
 
         let mut saved = adopt::Saved {
@@ -496,8 +499,11 @@ impl Dispatcher {
 
         self.publisher.reset();
         self.monitor = HealthMonitor::default();
-        self.live.values_mut().for_each(|live| live.watched = None);
-        (self.trees.running, self.trees.not_ready) = (Vec::new(), Vec::new());
+        for live in self.live.values_mut() {
+            live.watched = None;
+        }
+        self.trees.running = Vec::new();
+        self.trees.not_ready = Vec::new();
 
         // Dropping the channels tells the waiting clients that their replies are lost.
         self.requests.waiting.clear();
@@ -549,7 +555,8 @@ fn keep_unlogged_starts<'a>(saved: &mut adopt::Saved, found: impl Iterator<Item 
         if later.contains(&*path.path) || path.stopped || path.parked.is_some() {
             path.child = None;
         }
-        (path.stopped, path.parked) = (false, None);
+        path.stopped = false;
+        path.parked = None;
     }
 }
 

@@ -132,7 +132,9 @@ impl Shared {
             copy.error.is_some() || copy.is_restorable()
         });
 
-        touched.iter().for_each(|data| self.report_copies(data));
+        for data in &touched {
+            self.report_copies(data);
+        }
     }
 
     fn report_copies(&self, data: &Data) {

@@ -100,9 +100,9 @@ impl Files {
     }
 
     pub(super) fn doubt_all(&mut self) {
-        self.entries
-            .values_mut()
-            .for_each(|entry| entry.need = entry.need.max(Some(Need::Presence)));
+        for entry in self.entries.values_mut() {
+            entry.need = entry.need.max(Some(Need::Presence));
+        }
     }
 
     /// Has all files compared with memory, because the disk may have missed writes. The files in
@@ -128,11 +128,15 @@ impl Files {
     /// Has all files checked, and all failures retried, at once.
     pub(super) fn check_all(&mut self) {
         self.version += 1;
-        self.entries.values_mut().for_each(|entry| entry.request(Need::Presence, self.version));
+        for entry in self.entries.values_mut() {
+            entry.request(Need::Presence, self.version);
+        }
     }
 
     pub(super) fn retry(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.is_due = entry.need.is_some());
+        for entry in self.entries.values_mut() {
+            entry.is_due = entry.need.is_some();
+        }
     }
 
     pub(super) fn has_needs(&self) -> bool {

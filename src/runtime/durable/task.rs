@@ -172,7 +172,9 @@ impl Task {
             }
 
             let loss = self.shared.files.locked().complete(&attempt, result);
-            loss.into_iter().for_each(|text| self.shared.report_loss(data, text));
+            if let Some(text) = loss {
+                self.shared.report_loss(data, text);
+            }
         }
         self.shared.report_files(data);
         self.shared.progress.notify_waiters();
@@ -200,7 +202,9 @@ impl Task {
             }
 
             let stuck = self.shared.files.locked().fail_all(&hang::timed_out());
-            stuck.iter().for_each(|data| self.shared.report_files(data));
+            for data in &stuck {
+                self.shared.report_files(data);
+            }
             self.shared.progress.notify_waiters();
             self.shared.retry_copies();
 

@@ -41,7 +41,9 @@ impl Watcher {
     /// A file that is replaced by a rename causes no change, because woodward writes in that way.
     /// Two daemons that share a file would otherwise overwrite it in turns for ever.
     pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
-        self.mounts.iter().for_each(|mounts| mounts.add(directory));
+        if let Some(mounts) = &self.mounts {
+            mounts.add(directory);
+        }
 
         let of_files =
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM | AddWatchFlags::IN_CLOSE_WRITE;

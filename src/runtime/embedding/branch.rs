@@ -25,14 +25,22 @@ pub(crate) struct Branch {
 impl Branch {
     /// Moves the task functions and checks into the program's registry.
     pub(crate) fn register_tasks(&mut self, tasks: &mut Tasks) {
-        self.bodies.drain(..).for_each(|(path, body)| tasks.add(&path, body));
-        self.checks.drain(..).for_each(|(name, ask)| tasks.add_check(&name, ask));
+        for (path, body) in self.bodies.drain(..) {
+            tasks.add(&path, body);
+        }
+        for (name, ask) in self.checks.drain(..) {
+            tasks.add_check(&name, ask);
+        }
     }
 
     /// Like [`Tasks::isolate_functions`], for the functions of this branch.
     pub(crate) fn isolate_functions(&mut self, tasks: &Tasks) {
-        self.bodies.iter_mut().for_each(|(path, body)| tasks.isolate_body(path, body));
-        self.checks.iter_mut().for_each(|(name, check)| tasks.isolate_check(name, check));
+        for (path, body) in &mut self.bodies {
+            tasks.isolate_body(path, body);
+        }
+        for (name, check) in &mut self.checks {
+            tasks.isolate_check(name, check);
+        }
     }
 }
 
@@ -83,7 +91,9 @@ impl Definition {
     }
 
     pub(in crate::runtime) fn free_keys(&self, table: &mut WorkerTable) {
-        self.keys.iter().for_each(|key| table.remove_instance(*key));
+        for key in &self.keys {
+            table.remove_instance(*key);
+        }
     }
 
     /// Swaps what is stored here with what is in effect.
@@ -118,7 +128,9 @@ fn visit(above: &str, child: &spec::Child, each: &mut dyn FnMut(&str, &spec::Chi
     let spec::Kind::Supervisor(supervisor) = &child.kind else { return };
     match &supervisor.children {
         spec::Children::List(children) => {
-            children.iter().for_each(|child| visit(&path, child, each))
+            for child in children {
+                visit(&path, child, each);
+            }
         }
         spec::Children::Template(template) => visit(&path, template, each),
     }
@@ -136,7 +148,9 @@ fn renumber(child: &mut spec::Child, keys: &[Key]) {
 pub(in crate::runtime) fn renumber_all(supervisor: &mut spec::Supervisor, keys: &[Key]) {
     match &mut supervisor.children {
         spec::Children::List(children) => {
-            children.iter_mut().for_each(|child| renumber(child, keys))
+            for child in children.iter_mut() {
+                renumber(child, keys);
+            }
         }
         spec::Children::Template(child) => renumber(child, keys),
     }

@@ -97,7 +97,8 @@ impl FinalRun {
             What::Starting => {
                 self.generation = fact.generation.0;
                 self.result = RunResult::Stopped;
-                (self.exit, self.stop_timeout) = (None, None);
+                self.exit = None;
+                self.stop_timeout = None;
             }
             What::Asked { within } => self.stop_timeout = within,
             What::Ready => self.ready_since = Some(now),

@@ -155,7 +155,8 @@ impl Jobs {
             return;
         }
 
-        (self.plans, self.quiet) = (Arc::downgrade(plans), 0..0);
+        self.plans = Arc::downgrade(plans);
+        self.quiet = 0..0;
         let now = seconds(now());
         let mut planned = HashSet::new();
         let trees: Vec<String> = plans.iter().map(|plan| plan.name().to_owned()).collect();
@@ -189,7 +190,9 @@ impl Jobs {
                 job.set_schedule(schedule, now);
                 job.can_move = can_move;
                 match plan.failover() {
-                    Some(_) => drop(job.shared.get_or_insert_default()),
+                    Some(_) => {
+                        job.shared.get_or_insert_default();
+                    }
                     None => job.shared = None,
                 }
             }
@@ -256,8 +259,8 @@ impl Jobs {
                         job.is_replaced = false;
                     }
                     Decision::Skipped { .. } => {
-                        (job.saved.skip, job.saved.is_overrunning) =
-                            (Some(job.describe(path, decision, now).text), true);
+                        job.saved.skip = Some(job.describe(path, decision, now).text);
+                        job.saved.is_overrunning = true;
                     }
                     Decision::Replace(_) => job.is_replaced = true,
                 }
@@ -438,7 +441,9 @@ impl Job {
         }
         let shift = schedule.shift_from(&self.saved.schedule);
         self.saved.ledger.shift(shift.unwrap_or(0));
-        (self.saved.schedule, self.saved.is_new, self.is_unsaved) = (text, false, true);
+        self.saved.schedule = text;
+        self.saved.is_new = false;
+        self.is_unsaved = true;
         if is_applied || shift.is_none() {
             self.skip_to(now);
         }

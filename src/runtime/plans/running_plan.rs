@@ -95,7 +95,8 @@ impl RunningPlan {
             };
             match &mut child.kind {
                 Kind::Supervisor(below) => {
-                    (supervisor, list) = (below, listed.and_then(|it| it.children.as_deref()))
+                    supervisor = below;
+                    list = listed.and_then(|it| it.children.as_deref());
                 }
                 Kind::Worker(worker) => {
                     let key = std::mem::replace(&mut worker.key, Key(0));
@@ -338,7 +339,9 @@ impl WorkerRef {
         if let Some(labels) = labels {
             whole.description = labels.description.clone();
             whole.external = labels.external.clone().map(Box::new);
-            labels.output.iter().for_each(|file| whole.output = file.clone());
+            if let Some(file) = &labels.output {
+                whole.output = file.clone();
+            }
         }
         whole
     }

@@ -96,9 +96,15 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
 
     for (key, value) in &set.values {
         match value.parse::<i64>() {
-            _ if value.is_empty() => drop(at.remove(key)),
-            Ok(number) => drop(at.insert(key.clone(), Value::Integer(number))),
-            Err(_) => drop(at.insert(key.clone(), Value::String(value.clone()))),
+            _ if value.is_empty() => {
+                at.remove(key);
+            }
+            Ok(number) => {
+                at.insert(key.clone(), Value::Integer(number));
+            }
+            Err(_) => {
+                at.insert(key.clone(), Value::String(value.clone()));
+            }
         }
     }
 

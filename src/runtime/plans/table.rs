@@ -322,7 +322,9 @@ impl WorkerTable {
         self.supervisors.insert(path.into(), budget);
         match &supervisor.children {
             spec::Children::List(children) => {
-                children.iter().for_each(|child| self.index_child(path, child, neighbours))
+                for child in children {
+                    self.index_child(path, child, neighbours);
+                }
             }
             spec::Children::Template(child) => self.index_child(path, child, neighbours),
         }

@@ -583,7 +583,9 @@ pub(crate) fn erase_secrets(run: &Path) {
         };
         // The web console shows the files and the names of the variables as the command to start
         // again.
-        sources.iter_mut().flat_map(|source| &mut source.vars).for_each(|(_, value)| value.clear());
+        for (_, value) in sources.iter_mut().flat_map(|source| &mut source.vars) {
+            value.clear();
+        }
         let erased = Applied { sources, at, run: directory, ..Applied::default() };
         erased.keep().or_else(|_| std::fs::remove_file(run.join(FILE)))
     };

@@ -103,7 +103,9 @@ impl Known {
                 self.unreadable.remove(tree);
                 self.local.insert(tree.to_owned(), decisions);
             }
-            Err(error) => drop(self.unreadable.insert(tree.to_owned(), error.to_string())),
+            Err(error) => {
+                self.unreadable.insert(tree.to_owned(), error.to_string());
+            }
         }
     }
 
@@ -178,7 +180,9 @@ impl Saved {
         if let Some(directory) = &saved.directory {
             match files::trees(directory) {
                 Ok(trees) => {
-                    trees.iter().for_each(|tree| known.store(tree, files::read(directory, tree)))
+                    for tree in &trees {
+                        known.store(tree, files::read(directory, tree));
+                    }
                 }
                 Err(error) => known.store("", Err(error)),
             }

@@ -134,10 +134,9 @@ impl Saved {
                     known.local.get_mut(ChildPath::new(path).tree()),
                     known.shared.get_mut(ChildPath::new(path).tree()),
                 ];
-                of_tree
-                    .into_iter()
-                    .flatten()
-                    .for_each(|all| drop(all.remove(&format!("stop/{path}"))));
+                for all in of_tree.into_iter().flatten() {
+                    all.remove(&format!("stop/{path}"));
+                }
             });
         }
     }

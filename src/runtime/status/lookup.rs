@@ -49,7 +49,9 @@ impl Handle {
 
         if let Some(by) = self.clock_jump() {
             self.inbox.request_turn();
-            children.iter_mut().for_each(|child| child.row.set_forward(by));
+            for child in &mut children {
+                child.row.set_forward(by);
+            }
         }
 
         children

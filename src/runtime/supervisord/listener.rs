@@ -57,7 +57,9 @@ impl Supervisord {
 
         let names = kept_names(run.generation);
         self.connect(run, &ours, false)?;
-        names.iter().zip(ours).for_each(|(name, end)| self.os.keep(name, end));
+        for (name, end) in names.iter().zip(ours) {
+            self.os.keep(name, end);
+        }
         Ok(theirs)
     }
 
@@ -146,7 +148,9 @@ impl Connection {
         }
         self.hub.finish_event(generation, false);
         self.hub.state.locked().listeners.remove(&generation);
-        kept_names(generation).iter().for_each(|name| self.hub.os.drop_kept(name));
+        for name in &kept_names(generation) {
+            self.hub.os.drop_kept(name);
+        }
     }
 
     async fn receive(&mut self, bytes: &[u8]) {

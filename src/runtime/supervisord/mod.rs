@@ -144,7 +144,9 @@ impl Supervisord {
         }
         state.plans = Arc::downgrade(&plans);
 
-        state.processes.values_mut().for_each(|tracked| tracked.is_planned = false);
+        for tracked in state.processes.values_mut() {
+            tracked.is_planned = false;
+        }
         for plan in plans.iter() {
             let mut has_programs = false;
             for worker in &plan.workers {
@@ -162,7 +164,9 @@ impl Supervisord {
         }
 
         let paths: Vec<Arc<str>> = state.processes.keys().cloned().collect();
-        paths.iter().for_each(|path| self.remove_if_gone(state, path));
+        for path in &paths {
+            self.remove_if_gone(state, path);
+        }
 
         if !state.pools.is_empty() && !std::mem::replace(&mut state.is_ticking, true) {
             spawn(tick(Arc::downgrade(self)));

@@ -52,7 +52,10 @@ impl LastRun {
             Input::Starting => {
                 *self = LastRun { start: now, stop: self.stop, ..LastRun::default() }
             }
-            Input::SpawnFailed(error) => (self.stop, self.error) = (now, error.to_owned()),
+            Input::SpawnFailed(error) => {
+                self.stop = now;
+                self.error = error.to_owned();
+            }
             Input::ExitedEarly(_) if !is_stopping => {
                 self.stop = now;
                 self.exit_status = 0;

@@ -152,7 +152,9 @@ pub(crate) struct Uptimes {
 impl Uptimes {
     pub(crate) fn new<'a>(proof: Proof, trees: impl IntoIterator<Item = &'a Tree>) -> Uptimes {
         let mut uptimes = Uptimes { proof, ..Uptimes::default() };
-        trees.into_iter().for_each(|tree| uptimes.collect(&tree.id, &tree.root));
+        for tree in trees {
+            uptimes.collect(&tree.id, &tree.root);
+        }
         uptimes
     }
 

@@ -143,7 +143,9 @@ impl PortCheck {
         selected: impl Fn(&Probed) -> bool,
     ) -> Vec<TakenPort> {
         let mut probes: HashMap<SocketAddr, usize> = HashMap::new();
-        all.iter().for_each(|service| *probes.entry(service.address).or_default() += 1);
+        for service in all {
+            *probes.entry(service.address).or_default() += 1;
+        }
 
         // A large tree has thousands of ports, and a closer look at each would take seconds.
         let is_suspect =

@@ -165,7 +165,9 @@ impl RunningCommand {
         for signal in [Signal::SIGHUP, Signal::SIGKILL] {
             match self.pid {
                 // The group may have exited just now.
-                Some(pid) => drop(killpg(Pid::from_raw(pid), signal)),
+                Some(pid) => {
+                    let _ = killpg(Pid::from_raw(pid), signal);
+                }
                 None if signal == Signal::SIGKILL => self.worker.kill_helper(self.number),
                 None => {}
             }

@@ -121,7 +121,9 @@ impl InvariantChecker {
                 )
             })
             .collect();
-        up_again.into_iter().for_each(|what| self.record_violation(what));
+        for what in up_again {
+            self.record_violation(what);
+        }
         let wrong = self.find_mismatches(rows, processes.unwrap_or_default());
         self.suspects.retain(|what, _| wrong.contains(what));
         for what in wrong {

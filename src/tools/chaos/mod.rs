@@ -257,7 +257,9 @@ impl ChaosRun<'_> {
         if facts.len() == EVENTS_PER_POLL && self.checker.is_new(&facts[0]) {
             facts = self.client.call(self.endpoint, routes::events(&self.tree))?;
         }
-        facts.iter().for_each(|fact| self.checker.check_event(fact));
+        for fact in &facts {
+            self.checker.check_event(fact);
+        }
         Ok((rows, processes))
     }
 

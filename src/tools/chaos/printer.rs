@@ -189,7 +189,9 @@ impl ChaosPrinter {
         for what in broken {
             let mut lines = wrap(&self.style.for_locale(what), WIDTH - 8).into_iter();
             self.line(&format!("broken: {}", lines.next().unwrap_or_default()));
-            lines.for_each(|line| self.line(&format!("        {line}")));
+            for line in lines {
+                self.line(&format!("        {line}"));
+            }
         }
         Ok(())
     }
@@ -201,7 +203,9 @@ impl ChaosPrinter {
             wrap(&self.style.for_locale(&format!("{path}  {text}")), WIDTH - head.len())
                 .into_iter();
         self.line(&format!("{head}{}", lines.next().unwrap_or_default()));
-        lines.for_each(|line| self.line(&format!("{:width$}{line}", "", width = head.len())));
+        for line in lines {
+            self.line(&format!("{:width$}{line}", "", width = head.len()));
+        }
     }
 
     fn line(&self, text: &str) {

@@ -112,9 +112,9 @@ fn configure(
         match flag {
             "--network" if value == "host" => {
                 let namespaces = spec["linux"]["namespaces"].as_array_mut();
-                namespaces
-                    .into_iter()
-                    .for_each(|all| all.retain(|namespace| namespace["type"] != "network"));
+                if let Some(all) = namespaces {
+                    all.retain(|namespace| namespace["type"] != "network");
+                }
             }
             "--network" | "--interactive" => {}
             "--label" => {
@@ -209,7 +209,9 @@ fn push(list: &mut Value, value: Value) {
 }
 
 fn remove(table: &mut Value, key: &str) {
-    table.as_object_mut().into_iter().for_each(|table| drop(table.remove(key)));
+    if let Some(table) = table.as_object_mut() {
+        table.remove(key);
+    }
 }
 
 #[cfg(test)]

@@ -284,9 +284,9 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
     if lines.len() > MAX_LOG_LINES {
         report::print_stderr(format_args!("... ({})", log.display()));
     }
-    lines[lines.len().saturating_sub(MAX_LOG_LINES)..]
-        .iter()
-        .for_each(|line| report::print_stderr(without_timestamp(line)));
+    for line in &lines[lines.len().saturating_sub(MAX_LOG_LINES)..] {
+        report::print_stderr(without_timestamp(line));
+    }
 
     if code != 0 {
         // All of woodward's output ends with a newline, so a missing one suggests lost output, as

@@ -162,7 +162,9 @@ pub(crate) fn shut_down_with_progress(
         return Ok(());
     }
 
-    unwritten.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
+    for text in &unwritten {
+        print_stderr(format_args!("warning: {text}"));
+    }
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
 
     // The stream may break off when the daemon exits. An error before the first message is a

@@ -473,9 +473,9 @@ impl Agent {
             .map_err(|e| (OcfCode::Generic, format!("cannot find the woodward executable: {e}")))?;
         let mut command = Command::new(program);
         command.arg("apply").arg(&self.tree);
-        self.vars.iter().for_each(|(name, value)| {
+        for (name, value) in &self.vars {
             command.arg("--var").arg(format!("{name}={value}"));
-        });
+        }
         let output = command.output().map_err(|e| {
             (OcfCode::Generic, format!("cannot apply {}: {e}", self.tree.display()))
         })?;
@@ -489,9 +489,9 @@ impl Agent {
         let program = std::env::current_exe().map_err(|e| (OcfCode::Generic, e.to_string()))?;
         let mut command = Command::new(program);
         command.arg("run").arg(&self.tree);
-        self.vars.iter().for_each(|(name, value)| {
+        for (name, value) in &self.vars {
             command.arg("--var").arg(format!("{name}={value}"));
-        });
+        }
 
         let begun = clock::wall();
         let host = target::host();

@@ -168,7 +168,9 @@ pub fn parse_status(
 /// Predicts what would happen to the groups of the `dead` nodes, using Pacemaker's own scheduler.
 pub fn preview(status: &ClusterStatus, dead: &[String]) -> Result<Vec<Foretold>, String> {
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
-    dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
+    for node in dead {
+        words.extend(["--node-fail", node.as_str()]);
+    }
     let text = run_tool("crm_simulate", &words)?;
     parse_preview(&text, status, dead)
         .ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())

@@ -154,7 +154,9 @@ pub fn cib(trees: &[Config]) -> String {
     out.push_str("<cib crm_feature_set=\"3.0.0\" validate-with=\"pacemaker-3.0\" epoch=\"1\" num_updates=\"0\" admin_epoch=\"0\">\n");
     out.push_str("  <configuration>\n    <crm_config/>\n    <nodes/>\n    <resources>\n");
 
-    fences(trees).into_iter().for_each(|fence| write_primitive(&mut out, fence, 6));
+    for fence in fences(trees) {
+        write_primitive(&mut out, fence, 6);
+    }
     for tree in trees {
         let group = &tree.group;
         let _ = writeln!(out, "      <group id=\"{group}\">");
@@ -167,7 +169,9 @@ pub fn cib(trees: &[Config]) -> String {
             );
         }
         out.push_str("        </meta_attributes>\n");
-        tree.members.iter().for_each(|member| write_primitive(&mut out, member, 8));
+        for member in &tree.members {
+            write_primitive(&mut out, member, 8);
+        }
         out.push_str("      </group>\n");
     }
 

@@ -345,9 +345,9 @@ fn scope_args() -> &'static [&'static str] {
 /// Blocks SIGTERM, SIGINT and SIGHUP, and returns a task that completes when one of them arrives.
 fn wait_for_stop_signal() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     let mut signals = SigSet::empty();
-    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
-        .into_iter()
-        .for_each(|signal| signals.add(signal));
+    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
+        signals.add(signal);
+    }
     signals.thread_block()?;
     Ok(spawn_blocking(move || signals.wait()))
 }

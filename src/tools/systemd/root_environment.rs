@@ -39,7 +39,9 @@ pub(crate) fn run(Args { mut command }: Args) -> ExitCode {
     for (name, value) in env::vars_os() {
         match name.to_str().and_then(|name| name.strip_prefix(PREFIX)) {
             Some(own) => restored.push((own.into(), value)),
-            None => drop(variables.insert(name, value)),
+            None => {
+                variables.insert(name, value);
+            }
         }
     }
     variables.extend(restored);

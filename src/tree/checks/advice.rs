@@ -278,9 +278,9 @@ fn check_host(
         }
     }
     if let Some(span) = settings.span("directories") {
-        plan.directories
-            .iter()
-            .for_each(|directory| check_directory_owner(report, span, plan, directory));
+        for directory in &plan.directories {
+            check_directory_owner(report, span, plan, directory);
+        }
     }
 }
 

@@ -375,7 +375,9 @@ pub fn check_siblings(
         left_out: &left_out,
         jobs: &jobs,
     };
-    made.iter_mut().for_each(|made| optional_after::check(reader, made, &siblings));
+    for made in made.iter_mut() {
+        optional_after::check(reader, made, &siblings);
+    }
 
     report_cycles(reader, made);
     restart_with::check(reader, made, &left_out);
@@ -421,7 +423,8 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             let at = *at;
             match left.pop() {
                 None => {
-                    (done[at], open[at]) = (true, None);
+                    done[at] = true;
+                    open[at] = None;
                     trail.pop();
                 }
                 Some(to) if open[to].is_some() => {

@@ -207,9 +207,9 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let changes_user = changes_identity(&plan.identity);
     if changes_user && !(capable(SETUID) && capable(SETGID)) {
         let keys = ["user", "group", "supplementary_groups"];
-        keys.iter().for_each(|key| {
-            say(key, "only root can switch to another user: the service cannot be started here")
-        });
+        for key in &keys {
+            say(key, "only root can switch to another user: the service cannot be started here");
+        }
     }
 
     let key = if sandbox.strict.is_some() { "harden" } else { "private_tmp" };

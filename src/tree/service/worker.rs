@@ -302,7 +302,9 @@ fn build_environment(
 ) -> Environment {
     let passes = passes(settings);
     if let Passes::Names(names) = &passes {
-        names.iter().for_each(|name| reader.vars.files.note_variable(name));
+        for name in names {
+            reader.vars.files.note_variable(name);
+        }
     }
     let has_user =
         user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));

@@ -74,7 +74,9 @@ impl Node {
         let mut out = String::new();
         write_comments(&mut out, "", &self.comments);
         self.write_keys(&mut out, "");
-        self.children.iter().for_each(|child| child.write_as_child(&mut out, "child", ""));
+        for child in &self.children {
+            child.write_as_child(&mut out, "child", "");
+        }
         out
     }
 
@@ -98,9 +100,9 @@ impl Node {
         writeln!(out, "{indent}[[{header}]]").expect("a string takes everything");
         self.write_keys(out, indent);
         let deeper = format!("{indent}  ");
-        self.children
-            .iter()
-            .for_each(|child| child.write_as_child(out, &format!("{header}.child"), &deeper));
+        for child in &self.children {
+            child.write_as_child(out, &format!("{header}.child"), &deeper);
+        }
     }
 }
 

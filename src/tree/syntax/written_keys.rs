@@ -89,7 +89,9 @@ impl TreeKeys {
 /// Masks only the known secrets: `apply` compares the values, and must notice a new password in a
 /// URL.
 pub(in crate::tree) fn hide_secrets(written: &mut [WrittenKey], secrets: &[String]) {
-    written.iter_mut().for_each(|key| key.value = hide_known(secrets, &key.value));
+    for key in written.iter_mut() {
+        key.value = hide_known(secrets, &key.value);
+    }
 }
 
 /// The keys of one service or supervisor, after inheritance and variable substitution.

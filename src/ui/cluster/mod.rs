@@ -34,7 +34,9 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
     out.push_str(&faulty_agents(status, style));
     if !status.store.is_empty() {
         out.push_str(&heading("etcd", "", "", ""));
-        status.store.iter().for_each(|member| out.push_str(&member_line(member, style)));
+        for member in &status.store {
+            out.push_str(&member_line(member, style));
+        }
     }
     out.push_str(&heading("group", "node", "for", "why"));
     for part in &status.groups {
@@ -79,7 +81,9 @@ fn header(report: &ClusterReport, style: Style) -> String {
         style.paint(colour, word)
     );
     let mut say = |text: &str| {
-        wrap(text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+        for line in &wrap(text, WIDTH) {
+            out.push_str(&format!("{line}\n"));
+        }
     };
     if let Some(word) = &status.maintenance {
         let nothing = "automatic starts, moves and takeovers are suspended";
@@ -107,7 +111,9 @@ fn header(report: &ClusterReport, style: Style) -> String {
         )),
         None => {
             let text = format!("lease: none; {}", remedy(status));
-            wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+            for line in &wrap(&text, WIDTH) {
+                out.push_str(&format!("{line}\n"));
+            }
         }
     }
     out.push('\n');
@@ -314,16 +320,18 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     if status.is_up(part) && verdict.condition != Condition::Healthy {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
-        wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+        for line in &wrap(&text, WIDTH - 4) {
+            out.push_str(&format!("    {line}\n"));
+        }
     }
 
     if let Some((survival, host)) = report.survival(part) {
         let lines = [format!("it {}", without_causes(&survival.describe(host), part))]
             .into_iter()
             .chain(survival.advice.clone());
-        lines
-            .flat_map(|text| wrap(&text, WIDTH - 4))
-            .for_each(|line| out.push_str(&format!("    {line}\n")));
+        for line in lines.flat_map(|text| wrap(&text, WIDTH - 4)) {
+            out.push_str(&format!("    {line}\n"));
+        }
     }
 
     let failsafe = match report.failsafe(part) {
@@ -339,7 +347,9 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     if !part.differ.is_empty() {
         let text =
             format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
-        wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+        for line in &wrap(&text, WIDTH - 4) {
+            out.push_str(&format!("    {line}\n"));
+        }
     }
 
     for line in avoided_nodes(part).iter().flat_map(|text| wrap(text, WIDTH - 4)) {

@@ -604,7 +604,9 @@ impl Page<'_> {
     fn lay_out(&self, entry: &TableRow, pid_end: usize, reason: &[String], out: &mut String) {
         let style = self.style;
         let indent = |out: &mut String| {
-            (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]))
+            for _ in 0..entry.depth {
+                out.extend([style.vertical_line(), " "]);
+            }
         };
 
         let write = |out: &mut String, text: &str| match entry.emphasis {

@@ -92,7 +92,8 @@ impl ProgressPrinter {
     /// Notes what an apply is about to do with a service, and why.
     pub(crate) fn expect(&mut self, path: &str, what: What, reason: Option<String>) {
         let child = self.children.entry(path.to_owned()).or_default();
-        (child.expected, child.reason) = (Some(what), reason);
+        child.expected = Some(what);
+        child.reason = reason;
     }
 
     /// Returns the text to print for `step`.

@@ -67,7 +67,9 @@ fn lanes(why: &Why) -> Vec<Lane<'_>> {
             }
         }
         if n + 1 == FIRST_STEPS && why.left_out > 0 {
-            lanes.iter_mut().for_each(|(_, phases)| phases.push((step.after, None)));
+            for (_, phases) in &mut lanes {
+                phases.push((step.after, None));
+            }
         }
     }
     lanes

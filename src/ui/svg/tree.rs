@@ -209,7 +209,8 @@ impl Layout {
             };
             let lane = lanes.iter().position(|top| *top >= bottom).unwrap_or(lanes.len());
             lanes.resize(lanes.len().max(lane + 1), 0);
-            (lanes[lane], self.nodes[index].lane) = (self.nodes[index].y, lane);
+            lanes[lane] = self.nodes[index].y;
+            self.nodes[index].lane = lane;
         }
 
         if let Some(column) = self.columns.get_mut(depth).filter(|_| !lanes.is_empty()) {

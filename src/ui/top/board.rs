@@ -162,7 +162,8 @@ impl Board {
                     .map(ChildRow::into_unknown),
             );
         }
-        (self.children, self.daemon_error) = (found, away);
+        self.children = found;
+        self.daemon_error = away;
     }
 
     /// Shows the result of an action. Several lines are shown in place of the table.
@@ -313,7 +314,8 @@ impl Board {
         let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
         let asked = match key {
             KeyCode::Esc if self.problems_only || !self.filter.is_empty() => {
-                (self.problems_only, self.filter) = (false, String::new());
+                self.problems_only = false;
+                self.filter = String::new();
                 None
             }
             KeyCode::Char('l') | KeyCode::Esc if self.shows_output || key != KeyCode::Esc => {
@@ -379,7 +381,9 @@ impl Board {
     fn handle_typing_key(&mut self, key: KeyCode, filters: bool) {
         match key {
             KeyCode::Char(letter) => self.typed.push(letter),
-            KeyCode::Backspace => drop(self.typed.pop()),
+            KeyCode::Backspace => {
+                self.typed.pop();
+            }
             KeyCode::Esc => {
                 self.typed.clear();
                 self.mode = Mode::Browsing;

@@ -111,7 +111,8 @@ impl<'p> DaemonPoller<'p> {
                 match answer {
                     Ok(Ok((answer, open_problems))) => {
                         daemon.open_problems = open_problems;
-                        (daemon.children, daemon.problem) = (child_rows(answer, cpu_samples), None)
+                        daemon.children = child_rows(answer, cpu_samples);
+                        daemon.problem = None;
                     }
                     Ok(Err(problem)) => daemon.fail(problem),
                     Err(_) => {}

@@ -103,7 +103,9 @@ pub(super) fn render_part(
     for at in 0..layout.nodes.len() {
         let first = rendering.units.len();
         render_node(plan, options, &layout, at, &mut rendering);
-        rendering.units[first..].iter_mut().for_each(|unit| guards::add(&layout, at, unit));
+        for unit in &mut rendering.units[first..] {
+            guards::add(&layout, at, unit);
+        }
         supervisor::add_install_sections(&layout, at, &mut rendering.units[first..]);
     }
     retry::add(&layout, options, &mut rendering.units);

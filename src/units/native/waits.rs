@@ -146,10 +146,9 @@ pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
         if above.order == Order::Dependencies
             && (step != at || above.strategy != Strategy::OneForAll)
         {
-            layout
-                .predecessors(step)
-                .into_iter()
-                .for_each(|other| add_suspect(layout, other, &mut found));
+            for other in layout.predecessors(step) {
+                add_suspect(layout, other, &mut found);
+            }
         }
     }
 

@@ -156,17 +156,20 @@ impl UnitGraph {
             incoming: Vec::new(),
             after: Vec::new(),
         };
-        asked.iter().for_each(|name| graph.add(search_path, name, true));
-        search_path
-            .names()
-            .filter(|name| !name.contains("@."))
-            .for_each(|name| graph.add(search_path, name, false));
+        for name in asked {
+            graph.add(search_path, name, true);
+        }
+        for name in search_path.names().filter(|name| !name.contains("@.")) {
+            graph.add(search_path, name, false);
+        }
         graph.add_named_units(search_path);
         graph.add_aliases();
         graph.edges = (0..graph.units.len()).flat_map(|at| graph.edges_of(at)).collect();
         graph.incoming = vec![Vec::new(); graph.units.len()];
         for (index, edge) in graph.edges.iter().enumerate() {
-            edge.to.into_iter().for_each(|to| graph.incoming[to].push(index));
+            if let Some(to) = edge.to {
+                graph.incoming[to].push(index);
+            }
         }
         graph.compute_order();
         graph
@@ -257,9 +260,9 @@ impl UnitGraph {
         let at = self.units.len();
         let names =
             [name.to_owned(), loaded.name.full.clone()].into_iter().chain(loaded.aliases.clone());
-        names.for_each(|name| {
+        for name in names {
             self.index_by_name.entry(name).or_insert(at);
-        });
+        }
         let service = (loaded.name.kind == "service" && !loaded.masked)
             .then(|| Service::of(&loaded, self.release));
         self.units.push(Unit { loaded, asked, service });

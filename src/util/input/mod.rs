@@ -136,7 +136,8 @@ fn read_stream(
             Ok(count) => {
                 limit.check(bytes.len() + count)?;
                 bytes.extend_from_slice(&part[..count]);
-                (may_lack_writer, timed_out) = (false, false);
+                may_lack_writer = false;
+                timed_out = false;
                 continue;
             }
             Err(error)

@@ -8,7 +8,9 @@ pub fn nearest<'w>(written: &str, words: impl Iterator<Item = &'w str>) -> Optio
     let compared = begins.chars().count();
     let length = written.chars().count();
     let mut letters = [0; SLOTS];
-    begins.chars().for_each(|letter| letters[slot_of(letter)] += 1);
+    for letter in begins.chars() {
+        letters[slot_of(letter)] += 1;
+    }
 
     let near = |word: &&str| {
         let word_length = word.chars().count();

@@ -173,7 +173,9 @@ pub(crate) fn text_with_absent(
     );
     for reading in daemons() {
         let started = from_rfc3339(&reading.daemon.started).unwrap_or(0) as f64 / 1000.0;
-        reading.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
+        for tree in &reading.daemon.trees {
+            page.sample("", &[("tree", tree)], started);
+        }
     }
 
     page.family(
@@ -305,8 +307,9 @@ fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "Number of the revision that is in effect.",
     );
-    in_effect()
-        .for_each(|revision| page.sample("", &[("tree", &revision.tree)], revision.number as f64));
+    for revision in in_effect() {
+        page.sample("", &[("tree", &revision.tree)], revision.number as f64);
+    }
     page.family(
         "woodward_revision_state",
         MetricType::Gauge,
@@ -334,13 +337,17 @@ fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Rep
         MetricType::Gauge,
         "Services below a supervisor that are supposed to run.",
     );
-    counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.total as f64));
+    for (row, count) in counts() {
+        page.sample("", &labels(&row.path, &[]), count.total as f64);
+    }
     page.family(
         "woodward_services_up",
         MetricType::Gauge,
         "Services below a supervisor that are up or have completed.",
     );
-    counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.up as f64));
+    for (row, count) in counts() {
+        page.sample("", &labels(&row.path, &[]), count.up as f64);
+    }
 }
 
 fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {

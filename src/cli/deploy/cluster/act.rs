@@ -351,7 +351,9 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let parts = moved.iter().filter_map(|name| status.group(name));
     let arrived: Vec<Part> = parts.filter(|part| part.node.is_some()).cloned().collect();
     arrived.iter().for_each(warn_about_release);
-    arrived.iter().for_each(|part| warn_about_obstacle(verdicts.as_ref(), part));
+    for part in &arrived {
+        warn_about_obstacle(verdicts.as_ref(), part);
+    }
     await_services(&member, &arrived, &action, asked + args.wait.timeout, &watch)?;
     member.warn_if_worse(verdicts.as_ref());
 

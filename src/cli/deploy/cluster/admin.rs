@@ -144,7 +144,9 @@ fn render(checks: &[FenceCheck], style: Style) -> String {
             (None, _) => "works: the power is off".to_owned(),
         };
         let text = format!("{} (level {})  {says}", check.agent, check.level);
-        wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+        for line in &wrap(&text, WIDTH) {
+            out.push_str(&format!("{line}\n"));
+        }
     }
     let node = checks.first().map_or("", |check| check.node.as_str());
     out.push_str(&if can_fence(checks) {

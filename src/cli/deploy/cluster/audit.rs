@@ -205,8 +205,14 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         ));
     }
 
-    how.iter().for_each(|text| say(text, 4));
-    audit.overlaps.iter().for_each(|text| say(&format!("OVERLAP: {text}"), 4));
-    audit.unproved.iter().for_each(|text| say(&format!("not proved: {text}"), 4));
+    for text in &how {
+        say(text, 4);
+    }
+    for text in &audit.overlaps {
+        say(&format!("OVERLAP: {text}"), 4);
+    }
+    for text in &audit.unproved {
+        say(&format!("not proved: {text}"), 4);
+    }
     out
 }

@@ -139,7 +139,9 @@ fn command_for_node(mut arguments: impl Iterator<Item = String>, node: &str) -> 
     let mut words = vec!["woodward".to_owned()];
     while let Some(argument) = arguments.next() {
         match TARGET_OPTIONS.iter().find_map(|option| argument.strip_prefix(option)) {
-            Some("") => drop(arguments.next()),
+            Some("") => {
+                arguments.next();
+            }
             Some(_) => {}
             None => words.push(argument),
         }

@@ -104,7 +104,9 @@ pub fn page(
     if !others.is_empty() && !forecasts.is_empty() {
         out.push('\n');
         let text = format!("not affected: {}", others.join(", "));
-        wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+        for line in &wrap(&text, WIDTH) {
+            out.push_str(&format!("{line}\n"));
+        }
     }
     if status.engine.is_some() && !forecasts.is_empty() {
         out.push_str(

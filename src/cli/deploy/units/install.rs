@@ -123,12 +123,12 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     started?;
     if !args.json {
         report::print(&format_unit_states(&manager, &entries));
-        templates.iter().for_each(|template| {
+        for template in &templates {
             let instance = template.replace("@.", "@INSTANCE.");
             report::print(&format!(
                 "{template} is a template; run systemctl enable --now {instance}\n"
             ));
-        });
+        }
     }
     Ok(Code::Done)
 }

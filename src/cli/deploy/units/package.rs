@@ -94,11 +94,9 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     }
 
     print_stderr(format_args!("{name} contains:"));
-    rendered
-        .rendering
-        .units
-        .iter()
-        .for_each(|unit| print_stderr(format_args!("  /{UNIT_DIR}/{}", unit.name)));
+    for unit in &rendered.rendering.units {
+        print_stderr(format_args!("  /{UNIT_DIR}/{}", unit.name));
+    }
     print_stderr(format_args!("  {}", there.join(packaged::FILE).display()));
     print_stderr_raw(contents.describe(&there));
 

@@ -67,9 +67,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         }
         // A unit whose file is missing may still be running. If it is not, the stop fails, which is
         // harmless.
-        unit_patterns(&gone)
-            .iter()
-            .for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
+        for name in &unit_patterns(&gone) {
+            let _ = manager.systemctl(&["stop"], [name.as_str()]);
+        }
     }
     manager.disable(names.iter().copied().filter(|name| place.is_entry(name)))?;
     enablement::update(&manager, &place.texts(&id), &Default::default(), &dir);
@@ -80,7 +80,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     after.trees.remove(&id);
     place.apply_steps(&id, after, &[], &steps, || Ok(()))?;
     // This removes only empty drop-in directories, so no operator's file is lost.
-    names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
+    for name in &names {
+        let _ = std::fs::remove_dir(dir.join(format!("{name}.d")));
+    }
     manager.daemon_reload()?;
 
     if manager.is_running() {

@@ -142,7 +142,8 @@ impl RenderArgs {
         let mut first = first.ok_or_else(|| {
             Failure::new(Code::Usage, "no instance values were given for the template")
         })?;
-        (first.rendering, first.misfits) = (rendering, misfits);
+        first.rendering = rendering;
+        first.misfits = misfits;
         Ok(first)
     }
 

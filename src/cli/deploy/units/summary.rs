@@ -210,7 +210,9 @@ impl Report {
 
     /// Records that the file changes were carried out.
     pub fn mark_written(&mut self) {
-        self.files.iter_mut().for_each(|files| files.written = true);
+        if let Some(files) = &mut self.files {
+            files.written = true;
+        }
     }
 
     /// Prints the warnings about the tree, then the report.

@@ -130,8 +130,12 @@ fn describe(plan: &Plan, child: &Child) -> Value {
 
     if let Some(external) = planned.and_then(|planned| planned.external.as_ref()) {
         entry["external"] = json!(true);
-        external.provider.iter().for_each(|path| entry["provider"] = json!(path));
-        external.device.iter().for_each(|path| entry["device"] = json!(path));
+        if let Some(path) = &external.provider {
+            entry["provider"] = json!(path);
+        }
+        if let Some(path) = &external.device {
+            entry["device"] = json!(path);
+        }
     }
     if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
         let runs = next_runs(schedule).map(|due| rfc3339(due.unsigned_abs().saturating_mul(1000)));

@@ -190,7 +190,9 @@ fn from_daemons(
         let search = Search::new(filter, &stores, memory, histories).with_cursors(others.cursors);
         print(args, filter, search, &mut printer, true);
     } else {
-        memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
+        for line in &memory[memory.len().saturating_sub(most)..] {
+            printer.line(line);
+        }
         printer.flush();
     }
 
@@ -313,7 +315,9 @@ fn print(
         }
     });
 
-    last.iter().for_each(|entry| printer.line(&entry.line));
+    for entry in &last {
+        printer.line(&entry.line);
+    }
     printer.flush();
 
     if omitted > 0 && args.lines.is_none() && filter.is_set() {

@@ -36,7 +36,9 @@ impl Sources {
     /// Returns `None` if no native unit is selected.
     pub(super) fn of(division: &Division) -> Result<Option<Sources>, Failure> {
         let mut sources = Sources::default();
-        division.trees.iter().for_each(|tree| sources.add(tree));
+        for tree in &division.trees {
+            sources.add(tree);
+        }
 
         // journalctl silently leaves out what the caller may not read.
         if sources.journals.iter().any(|journal| journal.user.is_none())

@@ -67,7 +67,9 @@ pub fn run(args: Args) -> ExitCode {
 fn web(mut args: Args) -> Result<Code, Failure> {
     args.set.extend(args.listen.take().map(|listen| ("web_listen".to_owned(), listen)));
     let loaded = settings::load(&args.set).map_err(cannot_read_settings)?;
-    loaded.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
+    for doubt in &loaded.doubtful {
+        report::print_stderr(format_args!("warning: {doubt}"));
+    }
     let settings = loaded.settings;
     let file = Some(settings.web_accounts.clone()).filter(|file| !file.as_os_str().is_empty());
     let named = file.is_some();

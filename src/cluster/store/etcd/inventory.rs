@@ -250,7 +250,9 @@ impl Shared {
                         false,
                         format!("{SEPARATE}: each was first started alone"),
                     );
-                    self.members.iter().for_each(|member| member.note_fault(&fault));
+                    for member in &self.members {
+                        member.note_fault(&fault);
+                    }
                     return Err(fault);
                 }
                 (Some(_), None) | (None, Some(_)) => {

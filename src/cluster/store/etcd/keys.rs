@@ -104,7 +104,9 @@ impl Etcd {
             return;
         };
 
-        self.0.members.iter().for_each(|member| member.forget_expiring_login());
+        for member in &self.0.members {
+            member.forget_expiring_login();
+        }
         let body =
             json!({ "key": base64(root.as_bytes()), "count_only": true, "serializable": true });
         // After a failure, the next write logs in.

@@ -630,7 +630,9 @@ impl Shared {
             );
         }
         self.common.set_base(base);
-        self.members.iter().for_each(|member| member.close_idle_connections());
+        for member in &self.members {
+            member.close_idle_connections();
+        }
     }
 
     /// Sends a request to the first of `members` that responds, without checking its cluster ID.
@@ -713,7 +715,9 @@ impl Shared {
             until,
         );
         asked.await.map_err(|fault| fault.into_store_error(leader))?;
-        self.members.iter().for_each(|member| member.note_leader(id));
+        for member in &self.members {
+            member.note_leader(id);
+        }
         Ok(())
     }
 }

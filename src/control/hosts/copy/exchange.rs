@@ -94,7 +94,9 @@ impl Exchanged {
             pid.is_some_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH))
         };
         if self.directories.insert(path.to_owned()) {
-            directory.names().iter().filter(is_abandoned).for_each(|name| remove(&directory, name));
+            for name in directory.names().iter().filter(is_abandoned) {
+                remove(&directory, name);
+            }
         }
         Ok(directory)
     }
@@ -103,7 +105,9 @@ impl Exchanged {
     pub(super) fn commit(&self) -> Result<(), ApiError> {
         for (done, pair) in self.pairs.iter().enumerate() {
             if let Err(error) = pair.exchange() {
-                self.pairs[..done].iter().for_each(|pair| drop(pair.exchange()));
+                for pair in &self.pairs[..done] {
+                    let _ = pair.exchange();
+                }
                 return Err(cannot_write(&pair.directory.join(&pair.name), &error));
             }
         }

@@ -111,7 +111,9 @@ impl Scan {
                     scan.about.insert(name.into(), about.clone());
                     scan.links.extend(is_link.then(|| name.into()));
                 }
-                Found::Other => drop(scan.others.insert(name.into())),
+                Found::Other => {
+                    scan.others.insert(name.into());
+                }
             }
             Ok(())
         })?;
@@ -138,7 +140,9 @@ impl Listing {
     /// Returns the digest that a daemon computes for these files.
     pub(crate) fn digest(&self) -> u64 {
         let mut digest = Digest::EMPTY;
-        self.files.iter().for_each(|(name, (mode, hash))| digest.add(name, *mode, *hash));
+        for (name, (mode, hash)) in &self.files {
+            digest.add(name, *mode, *hash);
+        }
         digest.0
     }
 

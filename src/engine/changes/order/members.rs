@@ -194,7 +194,9 @@ impl Search<'_> {
 
         let difference = engine.difference(node_index, new, self.keys);
         let work = self.work_of(node_index, new, &difference);
-        difference.removed.iter().for_each(|&child_index| self.add_removed(child_index));
+        for &child_index in &difference.removed {
+            self.add_removed(child_index);
+        }
         if !new.is_pool() {
             return self.add_children(node_index, new, &work, &difference.removed, is_behind);
         }

@@ -490,7 +490,9 @@ impl Engine {
                 self.mark_dirty(child_index);
             }
         }
-        order.held_parts.iter().for_each(|&supervisor| self.wake_at(supervisor));
+        for &supervisor in &order.held_parts {
+            self.wake_at(supervisor);
+        }
         Some(order)
     }
 
@@ -614,7 +616,9 @@ impl Engine {
                 let next = self.obstacle_of(&self.apply_orders[at], position);
                 let child = self.child_of_member(&self.apply_orders[at].members[position]);
                 self.apply_orders[at].members[position].obstacle = None;
-                child.into_iter().for_each(|child_index| self.mark_dirty(child_index));
+                if let Some(child_index) = child {
+                    self.mark_dirty(child_index);
+                }
 
                 match next {
                     Some(next) => {

@@ -103,7 +103,9 @@ impl Cluster {
     /// Forgets what belonged to a term that has ended.
     pub(in crate::cluster) fn reset_failsafe_term(&mut self) {
         let failsafe = &mut self.failsafe;
-        (failsafe.saved, failsafe.extended, failsafe.asked) = (Saved::default(), None, None);
+        failsafe.saved = Saved::default();
+        failsafe.extended = None;
+        failsafe.asked = None;
         failsafe.received.clear();
     }
 
@@ -175,7 +177,8 @@ impl Cluster {
             ..Message::default()
         };
         if self.needs_promises() {
-            (question.hold, question.wait) = (self.config.timing.hold, self.config.timing.wait);
+            question.hold = self.config.timing.hold;
+            question.wait = self.config.timing.wait;
             self.failsafe.asked = Some(self.now);
             self.stop_groups_to_leave(effects);
         } else {
@@ -207,8 +210,9 @@ impl Cluster {
     fn stop_groups_to_leave(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_some() {
             self.release_retained_groups(self.now);
-            (0..self.local_groups.len())
-                .for_each(|i| self.stop_group(i, Handover::because(Why::Left), effects));
+            for i in 0..self.local_groups.len() {
+                self.stop_group(i, Handover::because(Why::Left), effects);
+            }
         }
     }
 

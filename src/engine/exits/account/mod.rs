@@ -227,7 +227,8 @@ impl Account {
             self.crashes += 1;
             crashed.push(name.clone());
             if excused.contains(name) {
-                (member.crashed_at, member.backoff_until) = (look.left.max(member.started_at), now);
+                member.crashed_at = look.left.max(member.started_at);
+                member.backoff_until = now;
             } else {
                 self.over |= member.record_crash(name, look, &mut self.restarts, now);
             }
@@ -374,7 +375,9 @@ impl Account {
         if by_hand {
             // A manual start unparks the child and resets its backoff, which also releases siblings
             // that wait for that backoff.
-            (member.parked, member.tries, member.backoff_until) = (false, 0, now);
+            member.parked = false;
+            member.tries = 0;
+            member.backoff_until = now;
             if parked {
                 member.restarts.clear();
             }

@@ -63,7 +63,8 @@ impl Message {
                     }
                     (libc::SOL_SOCKET, libc::SCM_CREDENTIALS) => {
                         let sender = data.cast::<libc::ucred>().read_unaligned();
-                        (pid, uid) = (sender.pid, sender.uid);
+                        pid = sender.pid;
+                        uid = sender.uid;
                     }
                     _ => {}
                 }

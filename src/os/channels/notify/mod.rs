@@ -297,7 +297,9 @@ impl Subscribers {
             let Some(subscribers) = subscribers.upgrade() else { return };
             let unknown: Vec<Message> =
                 subscribers.deferred().extract_if(.., |m| m.pid == pid).collect();
-            unknown.iter().for_each(|message| subscribers.reject(message));
+            for message in &unknown {
+                subscribers.reject(message);
+            }
         });
     }
 

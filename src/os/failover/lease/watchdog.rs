@@ -37,7 +37,9 @@ impl Lease {
     /// Sets the watchdog's timeout for the next time the device is opened.
     #[cfg(feature = "full")]
     pub(crate) fn set_watchdog_timeout(&self, timeout: Duration) {
-        self.tracker().lock().watchdog.iter_mut().for_each(|watchdog| watchdog.timeout = timeout);
+        if let Some(watchdog) = &mut self.tracker().lock().watchdog {
+            watchdog.timeout = timeout;
+        }
     }
 
     /// Returns whether the keeper has the watchdog device open. Its timeout cannot be changed then.

@@ -52,7 +52,10 @@ impl Client {
             let mut records = Records::of(&buffer[..length]).map_err(malformed)?;
             while let Some(report) = records.report().map_err(malformed)? {
                 match report {
-                    Report::Hello { pid } => (keeper, page) = (pid as i32, descriptors.next()),
+                    Report::Hello { pid } => {
+                        keeper = pid as i32;
+                        page = descriptors.next();
+                    }
                     Report::HeldDescriptors { name } => {
                         let name = String::from_utf8_lossy(name).into_owned();
                         held.extend(descriptors.next().map(|fd| (name, fd)));
@@ -86,7 +89,8 @@ impl Client {
 
         let (inbox, locals) = mpsc::unbounded_channel();
         let (signals, receiver) = mpsc::unbounded_channel();
-        (table.signal_sender, table.signal_receiver) = (Some(signals), Some(receiver));
+        table.signal_sender = Some(signals);
+        table.signal_receiver = Some(receiver);
         let lease = lease::LeaseTracker::new(keeper, standing, bound, cgroups.as_ref());
         let client = Arc::new(Client {
             channel: channel.clone(),
@@ -166,7 +170,9 @@ async fn remove_stale_cgroups(
     let kept = cgroups.existing_groups(found.iter().map(|f| (&*f.path, f.generation)));
     let living =
         found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
-    living.for_each(|(found, group)| group.adopt_processes(found.pid));
+    for (found, group) in living {
+        group.adopt_processes(found.pid);
+    }
 
     let all = cgroups.all();
     let mut alone = cgroup::spared_groups(&all, |group| {

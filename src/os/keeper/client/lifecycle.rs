@@ -26,7 +26,8 @@ impl Slot {
     /// process, which the keeper reports if it has not handled the `Follow` request yet.
     fn accept_report(&mut self, state: State, pid: i32) -> bool {
         if let Some(defined) = &mut self.defined {
-            (defined.in_flight, defined.retry) = (None, None);
+            defined.in_flight = None;
+            defined.retry = None;
         }
         self.pending_main_pid.take_if(|followed| *followed == pid);
         self.pending_main_pid.is_none() || !matches!(state, State::Ended(_))
@@ -53,8 +54,14 @@ impl Slot {
             _ => return None,
         };
         match state {
-            State::Running => (self.stage, self.pid) = (Running, pid),
-            _ => (self.stage, self.ack_due) = (SlotState::Idle, true),
+            State::Running => {
+                self.stage = Running;
+                self.pid = pid;
+            }
+            _ => {
+                self.stage = SlotState::Idle;
+                self.ack_due = true;
+            }
         }
         Some(events)
     }
@@ -186,7 +193,9 @@ impl Client {
         drop(table);
 
         let exited = matches!(events, [_, Some(ProcessEvent::Exited(_))]);
-        events.into_iter().flatten().for_each(|event| self.call_sink(slot, generation, event));
+        for event in events.into_iter().flatten() {
+            self.call_sink(slot, generation, event);
+        }
         match role {
             Role::Main if exited => self.handle_main_exit(slot, &path, generation),
             Role::Main if !over => self.finish_start(slot, &path),

@@ -104,11 +104,9 @@ fn read_timelines(
         since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
     let mut builder = cache.builder.copy_from(from);
     *kept = is_complete.then_some(cache);
-    unwritten
-        .iter()
-        .rev()
-        .filter(|fact| fact.at <= now)
-        .for_each(|fact| builder.handle_event(fact));
+    for fact in unwritten.iter().rev().filter(|fact| fact.at <= now) {
+        builder.handle_event(fact);
+    }
     Some((builder.finish(&stored, now, true), now))
 }
 
@@ -169,7 +167,9 @@ fn advance(
             before.retain(|earlier| earlier.at < fact.at.min(now));
             before.stable_sort_by_key(|earlier| earlier.at);
             let mut builder = TimelineBuilder::new(before.first().unwrap_or(&fact).at);
-            before.iter().for_each(|earlier| builder.handle_event(earlier));
+            for earlier in &before {
+                builder.handle_event(earlier);
+            }
             builder.resume(&quiet, fact.at);
             builder
         });

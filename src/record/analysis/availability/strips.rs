@@ -55,7 +55,9 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
                 < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;
         if from < end && !is_negligible {
             let covered = &mut worst[slot_at(from)..=slot_at(end - 1)];
-            covered.iter_mut().for_each(|slot| *slot = span.condition.max(*slot));
+            for slot in covered.iter_mut() {
+                *slot = span.condition.max(*slot);
+            }
         }
     }
     let letter = |condition: &Condition| match condition {

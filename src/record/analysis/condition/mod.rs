@@ -132,7 +132,9 @@ impl std::ops::AddAssign for Count {
 impl std::iter::Sum for Count {
     fn sum<I: Iterator<Item = Count>>(counts: I) -> Count {
         let mut sum = Count::default();
-        counts.for_each(|count| sum += count);
+        for count in counts {
+            sum += count;
+        }
         sum
     }
 }

@@ -70,7 +70,9 @@ impl Forest<'_> {
             // each other.
             let end = chain.iter().copied().skip_while(|&link| link != at);
             let root = end.min().or(roots[at]);
-            chain.drain(..).for_each(|link| roots[link] = root);
+            for link in chain.drain(..) {
+                roots[link] = root;
+            }
         }
 
         roots.into_iter().flatten().collect()

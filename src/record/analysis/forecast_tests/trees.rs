@@ -30,7 +30,8 @@ pub fn tree(random: &mut Random) -> Tree {
 
 /// Makes every supervisor give up at the first failure, and pass it on.
 pub fn make_fragile(supervisor: &mut Supervisor) {
-    (supervisor.intensity, supervisor.exhausted) = (0, Exhausted::Escalate);
+    supervisor.intensity = 0;
+    supervisor.exhausted = Exhausted::Escalate;
 
     let Children::List(children) = &mut supervisor.children else { return };
     for child in children {

@@ -241,8 +241,9 @@ fn of_other_history(events: Vec<FactLine>, trees: &[String], query: &Query) -> I
     let paths = if query.paths.is_empty() { trees } else { &query.paths }.to_vec();
     let mut found = condense(events.into_iter(), None, &Query { paths, ..query.clone() }, last);
     for incident in found.incidents.iter_mut().filter(|incident| incident.ended.is_none()) {
-        (incident.ended, incident.outcome, incident.down) =
-            (Some(last), Outcome::Unknown, Vec::new());
+        incident.ended = Some(last);
+        incident.outcome = Outcome::Unknown;
+        incident.down = Vec::new();
     }
     found.incidents.retain(|incident| incident.ended >= Some(query.since));
     found

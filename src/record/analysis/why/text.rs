@@ -29,7 +29,9 @@ impl Why {
         if let Some(next) = &self.next {
             wrap(&mut out, "next", 6, next);
         }
-        self.facts.iter().for_each(|step| write_evidence(&mut out, step));
+        for step in &self.facts {
+            write_evidence(&mut out, step);
+        }
 
         if let Some(last) = self.lines.first() {
             let of = &last.path;
@@ -87,7 +89,9 @@ fn write_evidence(out: &mut String, step: &Step) {
     };
     if !output.is_empty() {
         wrap(out, "", 0, &format!("output of before_kill of {}:", leaf(&step.who)));
-        output.lines().for_each(|line| out.push_str(&format!("      {}\n", printable(line))));
+        for line in output.lines() {
+            out.push_str(&format!("      {}\n", printable(line)));
+        }
     }
 }
 

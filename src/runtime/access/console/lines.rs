@@ -47,7 +47,9 @@ impl Lines {
                     b'C' => self.cursor = (self.cursor + count).min(MAX_CELLS),
                     b'D' => self.cursor = self.cursor.saturating_sub(count),
                     b'G' => self.cursor = (row_start(self.cursor) + count - 1).min(MAX_CELLS),
-                    b'P' => drop(self.cells.drain(at..self.cells.len().min(at + count))),
+                    b'P' => {
+                        self.cells.drain(at..self.cells.len().min(at + count));
+                    }
                     b'@' => {
                         self.cells.splice(at..at, std::iter::repeat_n(BLANK, count));
                         self.cells.truncate(MAX_CELLS);

@@ -252,11 +252,9 @@ impl Attachment {
     /// Sets this client's window size, which the terminal gets while the client is the typist.
     pub fn resize(&self, size: WindowSize) {
         let mut state = self.console.state.locked();
-        state
-            .clients
-            .iter_mut()
-            .filter(|client| client.number == self.number)
-            .for_each(|own| own.size = Some(size));
+        for own in state.clients.iter_mut().filter(|client| client.number == self.number) {
+            own.size = Some(size);
+        }
         state.apply_size();
     }
 

@@ -36,10 +36,14 @@ impl EchoProgress {
             return;
         };
         match byte {
-            b'\n' => (self.is_in_message, self.interruptions) = (false, self.interruptions + 1),
+            b'\n' => {
+                self.is_in_message = false;
+                self.interruptions += 1;
+            }
             ..0x20 => {}
             _ if byte == next && !self.is_in_message => {
-                (self.shown, self.interruptions) = (self.shown + 1, 0)
+                self.shown += 1;
+                self.interruptions = 0;
             }
             _ => self.is_in_message = true,
         }
@@ -107,7 +111,8 @@ impl<T: Clone> Typed<T> {
                 }
                 0x15 => (self.line, self.length, self.progress) = Default::default(),
                 _ if self.line.len() >= MAX_LINE => {
-                    (self.is_edited, self.length) = (true, self.length + 1)
+                    self.is_edited = true;
+                    self.length += 1;
                 }
                 _ => {
                     self.length += 1;

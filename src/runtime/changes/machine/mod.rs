@@ -361,7 +361,8 @@ impl Machine {
                 let ledger =
                     self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
-                    (revision.has_recovered, revision.crash_loop) = (true, None);
+                    revision.has_recovered = true;
+                    revision.crash_loop = None;
                 }
             }
             Event::Looping { tree, number, path } => {
@@ -450,7 +451,9 @@ impl Machine {
         if let Some(fault) = change.expired.or(shared_refusal) {
             return self.refuse(id, &fault, effects);
         }
-        trees.into_iter().for_each(|(tree, candidate)| self.add_part(id, tree, candidate));
+        for (tree, candidate) in trees {
+            self.add_part(id, tree, candidate);
+        }
         if let Some(change) = self.change_mut(id) {
             change.phase = Phase::Preparing;
             effects.push(Effect::Prepare(id));
@@ -532,7 +535,9 @@ impl Machine {
             Role::Joins(_) | Role::Adjusts => {}
         }
         let parts = self.change_mut(id).into_iter().flat_map(|change| &mut change.parts);
-        parts.filter(|part| part.tree == tree).for_each(|part| part.is_switched = true);
+        for part in parts.filter(|part| part.tree == tree) {
+            part.is_switched = true;
+        }
         if let (Role::Creates(number), Some((_, failed))) = (role, reverts)
             && let Some(failed) = self.revision_mut(tree, failed)
         {
@@ -547,7 +552,8 @@ impl Machine {
         let fallback = number.and_then(|number| ledger.fallback_for(ledger.get(number)?));
         let earlier = std::mem::replace(&mut ledger.in_effect, number);
         if let Some(new) = number.and_then(|number| ledger.get_mut(number)) {
-            (new.stage, new.fallback) = (Stage::Switching, fallback);
+            new.stage = Stage::Switching;
+            new.fallback = fallback;
             // An apply has done this when it was checked, and another one may have been refused
             // since.
             if new.configuration.cause != Cause::Apply {
@@ -575,7 +581,8 @@ impl Machine {
         else {
             return;
         };
-        (revision.stage, revision.fault) = (stage, verdict.clone().err());
+        revision.stage = stage;
+        revision.fault = verdict.clone().err();
         if stage == Stage::Refused && revision.configuration.cause == Cause::Apply {
             self.note_refused_apply(tree);
         }
@@ -727,7 +734,8 @@ impl Machine {
             }
             // A later change has replaced the failed revision, and must not be rolled back in its
             // place.
-            (next.phase, next.refusal) = (Phase::Waiting, Some(ChangeFault::Superseded));
+            next.phase = Phase::Waiting;
+            next.refusal = Some(ChangeFault::Superseded);
         }
     }
 
@@ -850,7 +858,8 @@ impl Machine {
         let Some(change) = self.change_mut(change.id) else { return };
         let has_begun = change.parts.iter().any(|part| part.is_switched);
         if change.reverts.is_some() && change.phase != Phase::Waiting && !has_begun {
-            (change.phase, change.parts) = (Phase::Queued, Vec::new());
+            change.phase = Phase::Queued;
+            change.parts = Vec::new();
             return;
         }
 

@@ -281,7 +281,9 @@ impl Snapshot {
     ) -> Vec<String> {
         let disk = Files::default();
         // Reading the tree reports a file that is missing and needed.
-        self.withheld_files.iter().for_each(|path| drop(disk.read_untrusted(&to_path(path))));
+        for path in &self.withheld_files {
+            let _ = disk.read_untrusted(&to_path(path));
+        }
         self.seen.go_on(disk.seen());
         self.source
             .vars

@@ -122,7 +122,9 @@ impl Dispatcher {
             Request::Defer { interruption, now, id, updates } => {
                 self.defer(interruption, now, id, updates)
             }
-            Request::Restored(answer) => drop(answer.send(self.operations_to_resume())),
+            Request::Restored(answer) => {
+                let _ = answer.send(self.operations_to_resume());
+            }
             Request::End { id, decision, answer } => {
                 drop(answer.send(self.decide_wait(&id, decision)))
             }
@@ -160,7 +162,9 @@ impl Dispatcher {
         if let Operation::Apply { trees, .. } = &interruption.operation {
             let services = self.busy.services.values_mut();
             let of_trees = services.filter(|it| trees.iter().any(|tree| is_within(&it.path, tree)));
-            of_trees.for_each(|watched| watched.rolls_now = now);
+            for watched in of_trees {
+                watched.rolls_now = now;
+            }
             self.busy.hurried_trees.retain(|tree| !trees.contains(tree));
             self.busy.hurried_trees.extend(trees.iter().filter(|_| now).cloned());
         }
@@ -233,11 +237,9 @@ impl Dispatcher {
                     text,
                 );
                 self.record.fact(event.wanted_by(&who));
-                self.busy
-                    .operations
-                    .iter_mut()
-                    .filter(|it| it.id == id)
-                    .for_each(|it| it.is_hurried = true);
+                for it in self.busy.operations.iter_mut().filter(|it| it.id == id) {
+                    it.is_hurried = true;
+                }
                 self.busy.operations[at].was_delayed = true;
             }
             Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {

@@ -244,7 +244,9 @@ impl Dispatcher {
         }
         self.busy.operations = operations;
 
-        idle.into_iter().for_each(|generation| self.open_gate(Gate::Busy, generation));
+        for generation in idle {
+            self.open_gate(Gate::Busy, generation);
+        }
         self.align_supervisor_deadlines();
         self.collect_effects();
     }

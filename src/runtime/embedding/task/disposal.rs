@@ -116,8 +116,12 @@ impl Tasks {
 
     /// Makes the registered functions safe to drop on the supervision thread.
     pub(crate) fn isolate_functions(&self) {
-        self.0.bodies.locked().iter_mut().for_each(|(path, body)| self.isolate_body(path, body));
-        self.0.checks.locked().iter_mut().for_each(|(name, check)| self.isolate_check(name, check));
+        for (path, body) in self.0.bodies.locked().iter_mut() {
+            self.isolate_body(path, body);
+        }
+        for (name, check) in self.0.checks.locked().iter_mut() {
+            self.isolate_check(name, check);
+        }
     }
 
     /// Drops the registered functions and the host, either of which may refer to this registry.

@@ -125,9 +125,9 @@ pub(crate) fn failure(
 
 #[cfg(feature = "full")]
 pub(crate) fn forget(run: &Path, group: &str) {
-    files(run, group, HOOK_EXTENSION)
-        .chain(files(run, group, DISK_EXTENSION))
-        .for_each(|file| store(&file, None));
+    for file in files(run, group, HOOK_EXTENSION).chain(files(run, group, DISK_EXTENSION)) {
+        store(&file, None);
+    }
 }
 
 #[cfg(all(test, feature = "full"))]

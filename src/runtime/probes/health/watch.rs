@@ -337,7 +337,10 @@ impl Watch {
     /// Resets and reschedules the watch of a service that has no process. A check would start a
     /// lazy service by connecting to it.
     pub(crate) fn skip(&mut self, now: Time) {
-        (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
+        self.missed = 0;
+        self.grace_used = false;
+        self.timed_out = None;
+        self.last_success = now;
         self.forget_episode();
         self.recheck = None;
         self.checked_from = now;
@@ -407,7 +410,8 @@ impl Watch {
         let State::Checking { until, .. } = &mut self.state else { return false };
         let is_later = start + self.timeout > *until;
         if is_later {
-            (*until, self.timed_out) = (start + self.timeout, None);
+            *until = start + self.timeout;
+            self.timed_out = None;
         }
         is_later
     }
@@ -455,7 +459,9 @@ impl Watch {
         if self.recheck.is_some() || self.passing_since.is_none() {
             self.passing_since = Some(worked);
         }
-        (self.missed, self.grace_used, self.last_success) = (0, false, moment.now);
+        self.missed = 0;
+        self.grace_used = false;
+        self.last_success = moment.now;
         self.timed_out = None;
         self.recheck = None;
         self.evidence.worked = Some(worked);
@@ -539,7 +545,8 @@ impl Watch {
         todo.push(WatchAction::Missed(why));
         self.extend_episode(moment.now);
         if moment.late && !self.grace_used {
-            (self.grace_used, self.missed) = (true, 0);
+            self.grace_used = true;
+            self.missed = 0;
             todo.push(WatchAction::Starved(
                 "woodward itself was not running when the health check response was due".to_owned(),
             ));
@@ -575,7 +582,8 @@ impl Watch {
     }
 
     fn suspend(&mut self) -> Vec<WatchAction> {
-        (self.missed, self.grace_used) = (0, false);
+        self.missed = 0;
+        self.grace_used = false;
         let begins = !std::mem::replace(&mut self.suspended, true);
         if begins { vec![WatchAction::Suspended] } else { Vec::new() }
     }

@@ -53,7 +53,10 @@ pub(super) async fn call(
             Reply::Raised(name) => {
                 return Err(io::Error::other(format!("{operation} raised {name}")));
             }
-            Reply::Forward(next_address, next_key) => (address, key) = (next_address, next_key),
+            Reply::Forward(next_address, next_key) => {
+                address = next_address;
+                key = next_key;
+            }
         }
     }
     Err(io::Error::other("too many location forwards"))

@@ -285,8 +285,9 @@ impl StateLog {
         match created {
             Ok((file, length)) => {
                 self.file = Some(file);
-                (self.length, self.rewrite_at, self.failed_at) =
-                    (length, MIN_REWRITE_SIZE.max(REWRITE_GROWTH_FACTOR * length), None);
+                self.length = length;
+                self.rewrite_at = MIN_REWRITE_SIZE.max(REWRITE_GROWTH_FACTOR * length);
+                self.failed_at = None;
                 self.reserved_until = 0;
                 self.reserve_space();
                 Ok(was_lost)

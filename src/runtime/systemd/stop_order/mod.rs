@@ -153,7 +153,8 @@ impl StopOrder {
                 Progress::Changing => true,
             };
             if !looks_again {
-                (progress, retries) = (Progress::Settled, 0);
+                progress = Progress::Settled;
+                retries = 0;
             }
 
             let delay = (FIRST_DELAY * (1 << retries)).min(MAX_DELAY);
@@ -182,11 +183,12 @@ impl StopOrder {
         let history = self.history.clone();
         let read = move || {
             let mut needs = Needs::default();
-            history.iter().for_each(|history| needs.add_directory(history));
-            plans
-                .iter()
-                .flat_map(|plan| &plan.workers)
-                .for_each(|worker| needs.add(&worker.to_plan()));
+            if let Some(history) = &history {
+                needs.add_directory(history);
+            }
+            for worker in plans.iter().flat_map(|plan| &plan.workers) {
+                needs.add(&worker.to_plan());
+            }
             needs
         };
         spawn_blocking(read).await.unwrap_or_default()

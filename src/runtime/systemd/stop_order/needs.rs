@@ -32,7 +32,9 @@ pub(super) struct Needs {
 impl Needs {
     /// Adds a service. It blocks on the file systems of its paths for a limited time.
     pub(super) fn add(&mut self, worker: &WorkerPlan) {
-        worker.data_directories().for_each(|directory| self.add_directory(directory));
+        for directory in worker.data_directories() {
+            self.add_directory(directory);
+        }
         self.own_units.extend(worker.unit.clone());
 
         if let Some(point) = &worker.mount {

@@ -125,7 +125,9 @@ impl WorkerState {
         // Probes and hooks need the variables too. A file that is gone by now does not affect the
         // service.
         let _ = worker.read_step_files();
-        adoption.hook.iter().for_each(|hook| worker.adopt_hook(hook));
+        if let Some(hook) = &adoption.hook {
+            worker.adopt_hook(hook);
+        }
         if let Err(error) = os.limit(path, &plan.cgroup_limits()) {
             worker.report(WorkerEvent::Note(
                 "limits_missing",
@@ -154,7 +156,8 @@ impl WorkerState {
                 let is_killed =
                     matches!(adoption.state, Some(SavedState::Stopping { killed: true, .. }));
                 let mut progress = worker.lock();
-                (progress.outcome, progress.killed) = (Some(adoption.outcome()), is_killed);
+                progress.outcome = Some(adoption.outcome());
+                progress.killed = is_killed;
                 progress.rare().is_repeating_kill = is_killed;
                 drop(progress);
                 worker.begin_after_stop();

@@ -179,7 +179,9 @@ impl WorkerState {
         let began = progress.lazy.since;
         drop(progress);
 
-        running.into_iter().for_each(|number| self.kill_helper(number));
+        if let Some(number) = running {
+            self.kill_helper(number);
+        }
         self.start_hook_timeout(TIDYING, began);
         true
     }

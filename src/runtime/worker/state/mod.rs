@@ -337,10 +337,15 @@ impl Progress {
     /// Resets the state for another process of the same generation, when a lazy service listens
     /// again.
     pub(super) fn reset_for_next_process(&mut self) {
-        (self.main, self.helper, self.leftovers) =
-            (MainProcess::NotLaunched, Helper::Idle, Leftovers::Unknown);
-        (self.readiness, self.killed, self.outcome) = (Readiness::NotProbed, false, None);
-        self.rare.iter_mut().for_each(|rare| rare.not_ready = None);
+        self.main = MainProcess::NotLaunched;
+        self.helper = Helper::Idle;
+        self.leftovers = Leftovers::Unknown;
+        self.readiness = Readiness::NotProbed;
+        self.killed = false;
+        self.outcome = None;
+        if let Some(rare) = &mut self.rare {
+            rare.not_ready = None;
+        }
     }
 }
 
@@ -709,7 +714,9 @@ impl WorkerState {
         match &progress.actor {
             // A send fails only if the actor has failed, and its replacement examines the whole
             // state anyway.
-            Some(actor) => drop(actor.cast(())),
+            Some(actor) => {
+                let _ = actor.cast(());
+            }
             None if progress.step == Step::Finished => {}
             None if !self.is_plain() => self.spawn_actor_in(&mut progress),
             None if known => {}

@@ -164,7 +164,9 @@ impl WorkerState {
         if self.may_write_files() {
             let is_own = |run: &&mut Run| run[0] == self.generation.0;
             let end = |runs: &mut Vec<Run>| {
-                runs.iter_mut().filter(is_own).for_each(|run| run[2] = clock::wall())
+                for run in runs.iter_mut().filter(is_own) {
+                    run[2] = clock::wall();
+                }
             };
             self.context.step_runs.change(&end);
         }

@@ -45,7 +45,9 @@ impl WorkerState {
                 Step::AfterStopHook(n) => self.step_after_stop(n),
                 Step::KillingLeftovers => self.kill_leftovers().then_some(Step::Closing),
                 Step::Closing => {
-                    self.lock().rare.iter_mut().for_each(|rare| rare.log_closures.clear());
+                    if let Some(rare) = &mut self.lock().rare {
+                        rare.log_closures.clear();
+                    }
                     self.remove_credentials();
                     self.remove_stop_instructions();
                     Some(if self.try_listen_again() {
@@ -399,7 +401,9 @@ impl WorkerState {
         self.cancel_readiness_probe();
         let mut progress = self.lock();
         progress.slow_sockets = None;
-        progress.rare.iter_mut().for_each(|rare| rare.mount_wait = None);
+        if let Some(rare) = &mut progress.rare {
+            rare.mount_wait = None;
+        }
         progress.outcome.get_or_insert(outcome);
         Step::AwaitingCleanup
     }

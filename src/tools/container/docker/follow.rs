@@ -126,7 +126,8 @@ impl<'a> Connection<'a> {
                     }
                     if !now.is_paused {
                         client = self.attach(has_input);
-                        (has_reattached, was_engine_away) = (true, false);
+                        has_reattached = true;
+                        was_engine_away = false;
                     }
                 }
                 _ => {
@@ -203,7 +204,9 @@ impl<'a> Connection<'a> {
     /// Waits for a moment, or until the first process exits.
     async fn pause(&self) {
         match &self.first {
-            Some(first) if !first.has_ended() => drop(timeout(WATCH_INTERVAL, first.ended()).await),
+            Some(first) if !first.has_ended() => {
+                let _ = timeout(WATCH_INTERVAL, first.ended()).await;
+            }
             _ => sleep(RETRY_INTERVAL).await,
         }
     }

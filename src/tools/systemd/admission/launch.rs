@@ -385,7 +385,9 @@ impl Supervisor {
         // The budget takes a start without a restart count for an operator's, which it would not
         // count.
         let mut states = self.query_states([unit].into_iter());
-        states.values_mut().for_each(|state| state.restarts = state.restarts.max(1));
+        for state in states.values_mut() {
+            state.restarts = state.restarts.max(1);
+        }
         if book.account.unnoticed(unit, &states).is_empty() {
             // A sibling has noticed a restart, which would hide this failure until it has been
             // answered.

@@ -253,7 +253,9 @@ pub fn close(args: &Args) -> ExitCode {
         print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
     }
 
-    started.iter().for_each(|unit| supervisor.await_verification(unit));
+    for unit in &started {
+        supervisor.await_verification(unit);
+    }
     let below: BTreeSet<String> = started.into_iter().chain(supervisor.wanted_parts()).collect();
     let is_restarted = supervisor.is_always_restarted();
     if !is_restarted {

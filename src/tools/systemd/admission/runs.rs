@@ -103,7 +103,8 @@ impl Supervisor {
             if run == LastRun::Succeeded {
                 job.last_success = Some(rfc3339(clock::wall()));
             }
-            (job.last_run, job.missed) = (Some(run.clone()), None);
+            job.last_run = Some(run.clone());
+            job.missed = None;
         });
 
         if let LastRun::Failed { cause } = &run {

@@ -162,7 +162,8 @@ impl Supervisor {
                 if skips {
                     return Outcome::Skip;
                 }
-                (job.is_automatic, job.is_cancelled) = (true, false);
+                job.is_automatic = true;
+                job.is_cancelled = false;
                 announced = Some(wait);
             }
 

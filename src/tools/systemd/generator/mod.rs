@@ -188,7 +188,9 @@ impl Output<'_> {
 
     fn write(&mut self, file: &Path, units: &[GeneratedUnit]) {
         if let Err(error) = units.iter().try_for_each(|unit| unit.write(self.directory)) {
-            units.iter().for_each(|unit| drop(fs::remove_file(self.directory.join(&unit.name))));
+            for unit in units {
+                let _ = fs::remove_file(self.directory.join(&unit.name));
+            }
             log_message(&format!("cannot write the units of {}: {error}", file.display()));
             self.code = Code::Failed;
         }

@@ -98,13 +98,15 @@ impl Installed {
             let parked =
                 parking::reason(&directory, &node.unit).filter(|_| child.state == State::Stopped);
             if let Some(detail) = parked {
-                (child.row.state, child.row.manual) = (State::Parked, false);
+                child.row.state = State::Parked;
+                child.row.manual = false;
                 child.wanted = Wanted::Running;
                 child.set_cause(Some(Cause::Ended { detail }));
             }
 
             if child.state == State::Parked && stops::was_stopped(&directory, &node.unit) {
-                (child.row.state, child.wanted) = (State::Stopped, Wanted::Down);
+                child.row.state = State::Stopped;
+                child.wanted = Wanted::Down;
                 child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
             }
 

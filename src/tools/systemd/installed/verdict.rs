@@ -94,10 +94,9 @@ impl Installed {
             });
 
             if is_over && !was_skipped && self.can_finish(node) {
-                records
-                    .iter_mut()
-                    .filter(|child| is_below(child))
-                    .for_each(|child| child.row.state = State::Done);
+                for child in records.iter_mut().filter(|child| is_below(child)) {
+                    child.row.state = State::Done;
+                }
             }
         }
     }

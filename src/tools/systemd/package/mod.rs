@@ -242,8 +242,12 @@ fn external_programs(rendered: &Rendered, there: &Path) -> Vec<String> {
                 _ if program == OWN => {}
                 _ if Path::new(program).starts_with(there) => {}
                 _ if program.contains('/') && Path::new(program).is_relative() => {}
-                _ if program.contains('/') => drop(found.insert(program.to_owned())),
-                Ok(file) => drop(found.insert(file.display().to_string())),
+                _ if program.contains('/') => {
+                    found.insert(program.to_owned());
+                }
+                Ok(file) => {
+                    found.insert(file.display().to_string());
+                }
                 Err(_) => print_stderr(format_args!(
                     "warning: {}: {program} is not installed on this host, so the package that provides it is unknown",
                     worker.path

@@ -196,7 +196,9 @@ impl Variables {
         let mut state = VariableState::Unevaluated(default_value(&value).clone());
         if let Some(table) = value.table() {
             match self.read_allowed(name, table) {
-                Some(allowed) => drop(self.allowed.insert((scope, name.to_owned()), allowed)),
+                Some(allowed) => {
+                    self.allowed.insert((scope, name.to_owned()), allowed);
+                }
                 None => state = VariableState::Failed,
             }
         }

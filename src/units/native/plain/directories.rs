@@ -48,9 +48,9 @@ pub(super) fn unit(
         escape::text(&format!("{}: directories", plan.path)),
     );
     for key in ["Wants", "After", "RequiresMountsFor"] {
-        service
-            .values(Section::Unit, key)
-            .for_each(|value| set(&mut unit, Section::Unit, key, value));
+        for value in service.values(Section::Unit, key) {
+            set(&mut unit, Section::Unit, key, value);
+        }
     }
     set(&mut unit, Section::Unit, "PartOf", target);
     set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");

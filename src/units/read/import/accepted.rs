@@ -41,7 +41,9 @@ const OPTIONAL_KEYS: &[(&str, &[&str])] = &[
 pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
     let mut service = Node { id: "service".to_owned(), ..Node::default() };
     service.set("command", "[\"/bin/true\"]");
-    keys.iter().for_each(|(key, value)| service.set(key, *value));
+    for (key, value) in keys {
+        service.set(key, *value);
+    }
     let text =
         Node { id: "units".to_owned(), children: vec![service], ..Node::default() }.to_toml();
     let file = Path::new("/tree.toml");

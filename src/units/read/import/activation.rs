@@ -363,11 +363,9 @@ impl<'g> Activation<'g> {
                 continue;
             }
             let command = list(self.ignoring_failure(service));
-            service
-                .lines
-                .iter_mut()
-                .filter(|(key, _)| key == "command")
-                .for_each(|line| line.1.clone_from(&command));
+            for line in service.lines.iter_mut().filter(|(key, _)| key == "command") {
+                line.1.clone_from(&command);
+            }
             let text = "no service requires this one-shot, so its failure is only logged, and the services after it start";
             service.ledger.notes.push(text.to_owned());
             optional.insert(*at);

@@ -151,7 +151,9 @@ pub fn import(
             written.push(text);
         } else {
             written.push(text.replace('$', "$$"));
-            filled.iter_mut().for_each(|filled| filled.push(text.clone()));
+            if let Some(filled) = &mut filled {
+                filled.push(text.clone());
+            }
         }
     }
 

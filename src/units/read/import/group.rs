@@ -156,7 +156,9 @@ pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     for (at, fate) in &fates {
         for other in fate.restarted.iter().chain(&fate.lost) {
             if let (Some(from), Some(to)) = (of.get(other).copied(), of.get(at).copied()) {
-                of.values_mut().filter(|group| **group == from).for_each(|group| *group = to);
+                for group in of.values_mut().filter(|group| **group == from) {
+                    *group = to;
+                }
             }
         }
     }

@@ -55,7 +55,9 @@ impl Manager {
                 }
 
                 match expand_specifiers(value, graph) {
-                    Ok(value) => drop(variables.insert(name.to_owned(), value)),
+                    Ok(value) => {
+                        variables.insert(name.to_owned(), value);
+                    }
                     Err(why) => {
                         notes.push(format!("{name} from DefaultEnvironment= is not set: {why}"))
                     }

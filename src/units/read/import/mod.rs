@@ -288,9 +288,9 @@ fn import_foreign_units(
         while !used.insert(name.clone()) {
             name.push('_');
         }
-        group.members.iter().for_each(|at| {
+        for at in &group.members {
             outside.insert(*at, name.clone());
-        });
+        }
     }
 
     let follows: BTreeSet<usize> = members

@@ -175,10 +175,9 @@ pub fn account_for_other_units(
         if unit.loaded.masked {
             ledger.left.push(Left::of_unit(name, "Unit", "the unit is masked"));
         } else if generated::path(graph, at).is_some() {
-            unit.loaded
-                .assignments
-                .iter()
-                .for_each(|line| ledger.take_derived(&line.section, &line.key));
+            for line in &unit.loaded.assignments {
+                ledger.take_derived(&line.section, &line.key);
+            }
         } else if kind == "target" {
             account(graph, at, members, &mut ledger);
             ledger.ignore_descriptions();

@@ -175,9 +175,9 @@ impl Timers {
                 }
             }
             if is_generated {
-                ["Description", "SourcePath"]
-                    .iter()
-                    .for_each(|key| ledger.take_derived("Unit", key));
+                for key in &["Description", "SourcePath"] {
+                    ledger.take_derived("Unit", key);
+                }
             } else {
                 ledger.ignore_descriptions();
             }

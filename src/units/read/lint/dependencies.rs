@@ -181,9 +181,9 @@ fn runtime_directories(graph: &UnitGraph, at: usize) -> Vec<(Assignment, String)
 pub fn units_by_runtime_directory(graph: &UnitGraph) -> BTreeMap<String, Vec<usize>> {
     let mut found: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for at in 0..graph.units.len() {
-        runtime_directories(graph, at)
-            .into_iter()
-            .for_each(|(_, name)| found.entry(name).or_default().push(at));
+        for (_, name) in runtime_directories(graph, at) {
+            found.entry(name).or_default().push(at);
+        }
     }
     found
 }

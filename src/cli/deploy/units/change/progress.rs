@@ -115,7 +115,9 @@ impl Progress {
 
     /// Records that nothing remains to be done.
     pub(in crate::cli::deploy::units) fn discard(&self) {
-        self.unproven.iter().for_each(|unit| trial::cancel(&self.directory, unit));
+        for unit in &self.unproven {
+            trial::cancel(&self.directory, unit);
+        }
         // Usually there is no such file.
         let _ = fs::remove_file(&self.file);
     }

@@ -119,7 +119,9 @@ impl Supervised {
         match self.request(false)?.pop() {
             Some(Step::Outcome { problem: None, .. }) => Ok(()),
             Some(Step::Outcome { problem: Some(problem), lines, .. }) => {
-                lines.iter().for_each(|line| print_stderr(printable(&line.text)));
+                for line in &lines {
+                    print_stderr(printable(&line.text));
+                }
                 Err(problem.into())
             }
             _ => {

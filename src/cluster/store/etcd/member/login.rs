@@ -81,7 +81,8 @@ impl Member {
             let other =
                 self.authenticate(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
             if other.is_ok() {
-                (password, response) = (before, other);
+                password = before;
+                response = other;
             }
         }
         let mut state = self.state.locked();

@@ -65,7 +65,9 @@ impl TimelineBuilder {
 
             // The process that was impaired is gone.
             (Event::Ended { .. } | Event::Starting { .. }, _) => {
-                self.tracks.get_mut(path).into_iter().for_each(|track| track.impairment = None)
+                if let Some(track) = self.tracks.get_mut(path) {
+                    track.impairment = None;
+                }
             }
             _ => {}
         }
@@ -150,7 +152,8 @@ impl TimelineBuilder {
         if let Some(track) =
             self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment))
         {
-            (track.impairment, track.is_following) = (None, false);
+            track.impairment = None;
+            track.is_following = false;
             track.set(until, Condition::Up, self.no_cause.clone());
         }
     }

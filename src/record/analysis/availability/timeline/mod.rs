@@ -234,8 +234,8 @@ impl Track {
         if std::mem::take(&mut self.is_presumed_down)
             && at < self.since + PROBLEM_AFTER.as_millis() as u64
         {
-            (self.condition, self.cause) =
-                (Condition::Planned, new_cause("", "the tree was being started"));
+            self.condition = Condition::Planned;
+            self.cause = new_cause("", "the tree was being started");
         }
 
         let from = self.since;
@@ -339,7 +339,9 @@ impl TimelineBuilder {
         {
             track.resolve_normal_exit();
             track.set(self.at, Condition::Absent, self.no_cause.clone());
-            (track.done, track.is_starting, track.is_following) = (false, false, false);
+            track.done = false;
+            track.is_starting = false;
+            track.is_following = false;
         }
     }
 
@@ -429,7 +431,9 @@ impl TimelineBuilder {
         if !follows {
             self.origins.clear();
         }
-        self.tracks.values_mut().for_each(|track| track.mentioned = false);
+        for track in self.tracks.values_mut() {
+            track.mentioned = false;
+        }
     }
 
     /// Returns the origin of this event's incident. The first event of an incident defines it.

@@ -158,7 +158,9 @@ impl Builder {
                 self.release(&fact.path, fact.at, Outcome::Recovered);
             }
             Meaning::Failure(failure) => self.failure(&fact, failure),
-            Meaning::NormalExit => drop(self.normal_exits.insert(fact.path.clone(), fact)),
+            Meaning::NormalExit => {
+                self.normal_exits.insert(fact.path.clone(), fact);
+            }
             Meaning::Restart | Meaning::Backoff => self.count_normal_exit(&fact),
             Meaning::GaveUp => {
                 self.count_normal_exit(&fact);
@@ -214,8 +216,12 @@ impl Builder {
         }
         match command {
             Command::Stop => self.give_up_on(fact),
-            Command::Hold => drop(self.held.insert(fact.path.clone())),
-            Command::Release => drop(self.held.remove(&fact.path)),
+            Command::Hold => {
+                self.held.insert(fact.path.clone());
+            }
+            Command::Release => {
+                self.held.remove(&fact.path);
+            }
             _ => {}
         }
     }
@@ -261,7 +267,8 @@ impl Builder {
         self.release(path, at, Outcome::Stopped);
         self.down.insert(path.to_owned(), number);
         let draft = &mut self.drafts[number];
-        (draft.down, draft.changed) = (draft.down + 1, draft.changed.max(at));
+        draft.down += 1;
+        draft.changed = draft.changed.max(at);
     }
 
     /// Ends the downtime of a service. The last service to be released decides the outcome of a
@@ -269,7 +276,8 @@ impl Builder {
     fn release(&mut self, path: &str, at: u64, outcome: Outcome) {
         let Some(number) = self.down.remove(path) else { return };
         let draft = &mut self.drafts[number];
-        (draft.down, draft.changed) = (draft.down - 1, draft.changed.max(at));
+        draft.down -= 1;
+        draft.changed = draft.changed.max(at);
         if draft.incident.kind == Kind::Failure {
             draft.incident.outcome = outcome;
         }
@@ -499,7 +507,9 @@ impl Builder {
             self.down_within(&fact.path).into_iter().map(|(_, number)| number).collect();
         let action = action(fact, command.name());
         if let Some(action) = &action {
-            open.iter().for_each(|number| add_action(&mut self.drafts[*number].incident, action));
+            for number in &open {
+                add_action(&mut self.drafts[*number].incident, action);
+            }
             self.last_action.insert(fact.path.clone(), action.clone());
         }
         (action, open.last().copied())

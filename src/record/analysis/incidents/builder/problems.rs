@@ -200,14 +200,18 @@ impl Builder {
             .filter(|(path, number)| is_within(path, tree) && is_repaired(&self.drafts[**number]))
             .map(|(path, _)| path.clone())
             .collect();
-        paths.iter().for_each(|path| self.close_problem(path, at, Outcome::Recovered));
+        for path in &paths {
+            self.close_problem(path, at, Outcome::Recovered);
+        }
     }
 
     pub(super) fn close_problems_within(&mut self, top: &str, at: u64, outcome: Outcome) {
         let from = self.problems.range::<str, _>((Bound::Included(top), Bound::Unbounded));
         let near = from.map(|(path, _)| path).take_while(|path| path.starts_with(top));
         let paths: Vec<String> = near.filter(|path| is_within(path, top)).cloned().collect();
-        paths.iter().for_each(|path| self.close_problem(path, at, outcome));
+        for path in &paths {
+            self.close_problem(path, at, outcome);
+        }
     }
 
     /// Corrects the problems from the daemon's list. The event of an old problem is outside the
@@ -223,7 +227,9 @@ impl Builder {
         let paths: HashSet<&String> = open().map(|problem| &problem.path).collect();
         let gone: Vec<String> =
             self.problems.keys().filter(|path| !paths.contains(path)).cloned().collect();
-        gone.iter().for_each(|path| self.close_problem(path, now, Outcome::Recovered));
+        for path in &gone {
+            self.close_problem(path, now, Outcome::Recovered);
+        }
 
         for OpenProblem { path, kind, root, cause, since, affected, .. } in open() {
             let affected = Some(affected.iter().map(String::as_str).collect());

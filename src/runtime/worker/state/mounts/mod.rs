@@ -223,7 +223,9 @@ impl WorkerState {
             let _closed = record.close_logs_below(&points).await;
             if let Some(worker) = worker.upgrade() {
                 worker.update(|progress| {
-                    progress.rare().log_closures.iter_mut().for_each(|it| it.is_complete = true)
+                    for it in &mut progress.rare().log_closures {
+                        it.is_complete = true;
+                    }
                 });
             }
             std::future::pending::<()>().await;

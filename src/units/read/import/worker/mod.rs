@@ -613,7 +613,9 @@ impl<'s> ServiceImporter<'s> {
             })
             .map(|a| a.key.clone())
             .collect();
-        hardening.iter().for_each(|key| self.ledger.take_derived("Service", key));
+        for key in &hardening {
+            self.ledger.take_derived("Service", key);
+        }
         for key in ["SourcePath", "ConditionPathExists", "OnFailure", "RequiresMountsFor"] {
             self.ledger.take_derived("Unit", key);
         }

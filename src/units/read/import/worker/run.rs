@@ -284,7 +284,9 @@ impl<'s> ServiceImporter<'s> {
                     None => self.set("command", list(argv)),
                 }
                 self.command = argv.to_vec();
-                ready.iter().for_each(|(key, value)| self.set(key, value.clone()));
+                for (key, value) in &ready {
+                    self.set(key, value.clone());
+                }
             }
             None if self.unit().loaded.last("Service", "ExecStart").is_some() => {
                 self.set("command", UNWRITTEN)
@@ -308,7 +310,9 @@ impl<'s> ServiceImporter<'s> {
 
         for command in &posts {
             let found = command::ready_keys(&command.argv).unwrap_or_default();
-            found.iter().for_each(|(key, value)| self.set(key, value.clone()));
+            for (key, value) in &found {
+                self.set(key, value.clone());
+            }
         }
         posts.retain(|command| command::ready_keys(&command.argv).is_none());
         if self.generated {
@@ -342,7 +346,9 @@ impl<'s> ServiceImporter<'s> {
             self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
             // Every generated `after_stop` hook has the prefix `-`, because its failure is only
             // reported.
-            ends.iter_mut().for_each(|command| command.may_fail = false);
+            for command in &mut ends {
+                command.may_fail = false;
+            }
         }
         if self.remains_active(service) {
             for line in self.unit().loaded.many("Service", "ExecStopPost") {
