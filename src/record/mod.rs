@@ -266,19 +266,19 @@ impl Record {
         drop_in: Option<DropIn>,
         is_init: bool,
     ) -> io::Result<Record> {
-        let back = EventCallback::default();
+        let callback = EventCallback::default();
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;
-        let mut ledger = EventStore::new(settings);
+        let mut store = EventStore::new(settings);
         let mut losses = losses::OpenLosses::default();
         let (recent, earlier) =
-            RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger, &mut losses);
+            RecentEvents::open(&places.run, settings.memory_facts.0, &mut store, &mut losses);
 
         let inner = Arc::new(Inner {
-            sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in, is_init)?),
+            sinks: Arc::new(Sinks::start(&places, &logger, &callback, drop_in, is_init)?),
             deliveries: Arc::default(),
             logger,
-            store: Mutex::new(ledger),
+            store: Mutex::new(store),
             #[cfg(feature = "full")]
             tally: Mutex::default(),
             #[cfg(feature = "full")]
@@ -298,7 +298,7 @@ impl Record {
             facts: broadcast::Sender::new(FOLLOWER_QUEUE),
             lines: broadcast::Sender::new(FOLLOWER_QUEUE),
         });
-        let _ = back.0.set(Arc::downgrade(&inner));
+        let _ = callback.0.set(Arc::downgrade(&inner));
 
         let follows = !earlier.is_empty();
         inner.sinks.catch_up_history(earlier);
@@ -439,13 +439,13 @@ impl Record {
     #[cfg(feature = "full")]
     pub(crate) fn cause_of(&self, path: &str) -> Option<why::Cause> {
         let facts = {
-            let ledger = self.0.store.locked();
-            let incident = ledger
+            let store = self.0.store.locked();
+            let incident = store
                 .within(path)
                 .iter()
                 .map(|fact| fact.incident)
                 .rfind(|incident| *incident != 0)?;
-            ledger.in_incidents(&[incident])
+            store.in_incidents(&[incident])
         };
         why::cause(&Known {
             path,
@@ -467,12 +467,12 @@ impl Record {
     /// Like [`Record::why`], with typed records.
     pub(crate) fn explain(&self, path: &str, children: &[state::ChildState], zone: i32) -> Why {
         let facts = {
-            let ledger = self.0.store.locked();
+            let store = self.0.store.locked();
             let mut incidents: Vec<u64> =
-                ledger.within(path).iter().map(|fact| fact.incident).collect();
+                store.within(path).iter().map(|fact| fact.incident).collect();
             // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
-            steady::steady(ledger.in_incidents_around(path, &incidents))
+            steady::steady(store.in_incidents_around(path, &incidents))
         };
 
         let known = Known { path, facts: &facts, rows: &[], lines: &[], now: clock::wall(), zone };
@@ -702,24 +702,24 @@ impl Inner {
             return Ok(Some(source.clone()));
         }
 
-        let mut intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
+        let mut reader = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
         let is_small = worker.supervisord.is_some() && worker.raw_output;
         if is_small {
-            intake.pipe.shrink(output::backpressure::SMALL_WINDOW);
+            reader.pipe.shrink(output::backpressure::SMALL_WINDOW);
         }
         // If this fails, the keeper counts what it has to drop while no daemon is running.
-        let _ = intake.pipe.set_waiting(worker.log_waits);
+        let _ = reader.pipe.set_waiting(worker.log_waits);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
         let seconds = LineSeconds::of(&self.places.run, &pipe);
         // If the old lines cannot be read, they are simply not shown.
-        let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe), &seconds);
+        let _ = reader.restore(&mut ring, &streams.saved.remove(&pipe), &seconds);
 
         streams.last_token += 1;
         let source = Arc::new(Source {
             path: Arc::from(path),
             name,
             token: streams.last_token,
-            reader: Mutex::new(intake),
+            reader: Mutex::new(reader),
             ring: Mutex::new(ring),
             waiters: Mutex::default(),
             dropped: AtomicU64::new(0),
@@ -753,7 +753,9 @@ impl Inner {
 
     fn record_event(&self, mut line: FactLine) {
         crate::util::secrets::hide_string(&mut line.text);
-        line.fields.values_mut().for_each(crate::util::secrets::hide_json);
+        for value in line.fields.values_mut() {
+            crate::util::secrets::hide_json(value);
+        }
 
         if line.path.is_empty() {
             self.track_storage_problem(&line);
@@ -761,8 +763,8 @@ impl Inner {
         #[cfg(feature = "full")]
         self.tally.locked().count(&line, clock::now());
 
-        let mut ledger = self.store.locked();
-        line.seq = ledger.next_seq();
+        let mut store = self.store.locked();
+        line.seq = store.next_seq();
         let line = Arc::new(line);
         if let Some(observer) = self.observer.get() {
             observer.observe(&line);
@@ -773,15 +775,15 @@ impl Inner {
             let _ = self.facts.send(line.clone());
         }
 
-        let mut fresh = self.pending.locked();
-        if fresh.facts.is_empty() {
-            let usual = fresh.previous_size;
-            fresh.facts.reserve(usual.0);
-            fresh.lines.reserve(usual.1);
+        let mut pending = self.pending.locked();
+        if pending.facts.is_empty() {
+            let (count, bytes) = pending.previous_size;
+            pending.facts.reserve(count);
+            pending.lines.reserve(bytes);
         }
-        let fields = history::encode(&line, &mut fresh.lines);
-        ledger.push(&line, fields);
-        fresh.facts.push(line);
+        let fields = history::encode(&line, &mut pending.lines);
+        store.push(&line, fields);
+        pending.facts.push(line);
     }
 
     fn track_storage_problem(&self, line: &FactLine) {

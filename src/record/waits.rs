@@ -152,11 +152,16 @@ impl Protection {
 
     /// Returns the clauses that it adds to the reason of a row.
     pub(crate) fn clauses(&self) -> Vec<String> {
-        let drained = self.drained.then(|| match &self.drained_for {
-            Some(dependency) => format!("drained until {dependency} is up"),
-            None => "drained".to_owned(),
-        });
-
-        drained.into_iter().chain(self.never_busy.then(|| "not seen busy yet".to_owned())).collect()
+        let mut clauses = Vec::new();
+        if self.drained {
+            clauses.push(match &self.drained_for {
+                Some(dependency) => format!("drained until {dependency} is up"),
+                None => "drained".to_owned(),
+            });
+        }
+        if self.never_busy {
+            clauses.push("not seen busy yet".to_owned());
+        }
+        clauses
     }
 }

@@ -86,8 +86,11 @@ impl ProblemList {
             let is_alike = |other: &&mut OpenProblem| {
                 other.kind.is_about_storage() && other.recovering == problem.recovering
             };
-            let first =
-                problem.kind.is_about_storage().then(|| joined.iter_mut().find(is_alike)).flatten();
+            let first = if problem.kind.is_about_storage() {
+                joined.iter_mut().find(is_alike)
+            } else {
+                None
+            };
             let Some(first) = first else {
                 joined.push(problem);
                 continue;

@@ -315,12 +315,14 @@ impl Console {
 
                 let path = with_program_names(&line.path);
                 // A note about a revision may begin with the name of its tree.
-                let rest = line
-                    .text
-                    .strip_prefix(line.path.as_str())
-                    .and_then(|rest| rest.strip_prefix(' '));
-                let rest = rest.filter(|_| line.has_kind(EventKind::Revision));
-                let sentence = with_program_names(rest.unwrap_or(&line.text));
+                let sentence = if line.has_kind(EventKind::Revision)
+                    && let Some(rest) = line.text.strip_prefix(line.path.as_str())
+                    && let Some(rest) = rest.strip_prefix(' ')
+                {
+                    with_program_names(rest)
+                } else {
+                    with_program_names(&line.text)
+                };
 
                 for part in [time.as_str(), name, &path, space, &inert(&sentence), "\n"] {
                     text.extend_from_slice(part.as_bytes());

@@ -81,7 +81,7 @@ impl Subscriber for Diagnostics {
         let FieldCollector { mut record, message, others } = fields;
         put(&mut record, "MESSAGE", message.as_bytes());
         put(&mut record, "SYSLOG_IDENTIFIER", b"woodward");
-        let (priority, word) = match *metadata.level() {
+        let (priority, label) = match *metadata.level() {
             Level::ERROR => (b"3", "error"),
             Level::WARN => (b"4", "warning"),
             Level::INFO => (b"6", "info"),
@@ -92,7 +92,7 @@ impl Subscriber for Diagnostics {
         put(&mut record, "TARGET", metadata.target().as_bytes());
         self.send(record);
         if let Some(console) = &self.console {
-            let text = format!("woodward: {word}: {message}{others}\n");
+            let text = format!("woodward: {label}: {message}{others}\n");
             let bytes = text.len();
             // Lines that the console drops are not counted, because only the journal is meant to be
             // complete.

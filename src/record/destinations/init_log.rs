@@ -39,7 +39,9 @@ impl InitLog {
             }
             EventKind::Restart | EventKind::Backoff | EventKind::StartedByHand => {
                 // An instance may be gone before it is ready, and would then stay in the set.
-                self.restarting.extend((!event.path.contains('#')).then(|| event.path.clone()));
+                if !event.path.contains('#') {
+                    self.restarting.insert(event.path.clone());
+                }
                 true
             }
             // An operator's reason for a shutdown is recorded with the request to stop.

@@ -70,23 +70,22 @@ enum Message<J> {
 }
 
 impl<J: Send + 'static> SinkThread<J> {
-    /// Starts the thread, with a queue of about `bound` bytes. The thread calls `room` when there
-    /// is space again after a sender found the queue full.
+    /// Starts the thread, with a queue of about `capacity` bytes. The thread calls `on_space` when
+    /// there is space again after a sender found the queue full.
     pub(in crate::record) fn start(
         name: &str,
         capacity: usize,
         mut work: impl JobHandler<Job = J>,
-        room: impl Fn() + Send + 'static,
+        on_space: impl Fn() + Send + 'static,
     ) -> io::Result<SinkThread<J>> {
         let (queue, jobs) = channel();
-        let account = QueueUsage {
+        let usage = Arc::new(QueueUsage {
             capacity,
             queued: AtomicUsize::new(0),
             has_waiter: AtomicBool::new(false),
-        };
-        let usage = Arc::new(account);
+        });
         let shared = usage.clone();
-        let body = move || run(&mut work, &jobs, &shared, &room);
+        let body = move || run(&mut work, &jobs, &shared, &on_space);
         let thread = thread::Builder::new()
             .name(format!("woodward-{name}"))
             .stack_size(256 << 10)
@@ -142,8 +141,8 @@ impl<J: Send + 'static> SinkThread<J> {
 fn run<W: JobHandler>(
     work: &mut W,
     jobs: &Receiver<Message<W::Job>>,
-    account: &QueueUsage,
-    room: &impl Fn(),
+    usage: &QueueUsage,
+    on_space: &impl Fn(),
 ) {
     let mut may_pause = false;
     loop {
@@ -171,11 +170,9 @@ fn run<W: JobHandler>(
             Message::Job(job, bytes) => {
                 may_pause = W::may_pause_after(&job);
                 work.handle(job);
-                let waiting = account.queued.fetch_sub(bytes, Ordering::SeqCst) - bytes;
-                if waiting <= account.capacity / 2
-                    && account.has_waiter.swap(false, Ordering::SeqCst)
-                {
-                    room();
+                let waiting = usage.queued.fetch_sub(bytes, Ordering::SeqCst) - bytes;
+                if waiting <= usage.capacity / 2 && usage.has_waiter.swap(false, Ordering::SeqCst) {
+                    on_space();
                 }
             }
             Message::Flush(done) => {

@@ -94,11 +94,11 @@ impl Sinks {
     pub(in crate::record) fn start(
         places: &Places,
         logger: &Arc<Logger>,
-        back: &EventCallback,
+        callback: &EventCallback,
         drop_in: Option<DropIn>,
         is_init: bool,
     ) -> io::Result<Sinks> {
-        let room = || space_callback(Arc::downgrade(logger));
+        let on_space = || space_callback(Arc::downgrade(logger));
         let settings = &places.settings;
         let queue_capacity = settings.memory_queue.bytes();
 
@@ -116,26 +116,29 @@ impl Sinks {
             settings::Journal::Off => false,
         };
         let journal = if wanted {
-            Some(JournalWriter::open(&places.journal, unsent.clone(), back.clone())?)
+            let writer = JournalWriter::open(&places.journal, unsent.clone(), callback.clone())?;
+            Some(Arc::new(SinkThread::start("journal", queue_capacity, writer, on_space())?))
         } else {
             None
         };
-        let journal = journal
-            .map(|journal| SinkThread::start("journal", queue_capacity, journal, room()))
-            .transpose()?;
-        let journal = journal.map(Arc::new);
 
-        let history = places.history.as_deref().map(|history| history::open(history, settings));
         let refused = Arc::new(AtomicU64::new(0));
-        let history = history.map(|history| {
-            HistoryWriter::new(history, &places.run, queue_capacity, refused.clone(), back.clone())
-        });
-        let history = history
-            .map(|files| SinkThread::start("history", queue_capacity, files, room()))
-            .transpose()?;
+        let history = if let Some(directory) = &places.history {
+            let file = history::open(directory, settings);
+            let writer = HistoryWriter::new(
+                file,
+                &places.run,
+                queue_capacity,
+                refused.clone(),
+                callback.clone(),
+            );
+            Some(SinkThread::start("history", queue_capacity, writer, on_space())?)
+        } else {
+            None
+        };
 
         let unwritten = Arc::new(AtomicU64::new(0));
-        let mut console = Console::new(settings.format, unwritten.clone(), back.clone());
+        let mut console = Console::new(settings.format, unwritten.clone(), callback.clone());
         // A drop-in has a selection of its own, and programs that read JSON expect every event.
         let is_verbose = matches!(settings.log_level, Level::Info | Level::Debug | Level::Trace);
         if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose
@@ -145,17 +148,17 @@ impl Sinks {
         let owns_console = places.console;
         let terminal =
             owns_console && (console.is_terminal() || places.copies_to_console && !is_in_unit());
-        let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
+        let console = Arc::new(SinkThread::start("console", queue_capacity, console, on_space())?);
 
-        let looked_at =
-            Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
-        let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
-        let own = Diagnostics::new(to, looked_at, settings.log_level);
+        let prints_diagnostics = terminal || (owns_console && journal.is_none());
+        let to_console = prints_diagnostics.then(|| console.clone());
+        let to_journal = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
+        let diagnostics = Diagnostics::new(to_journal, to_console, settings.log_level);
 
         Ok(Sinks {
             supervisord: supervisord::Destinations::start(drop_in, queue_capacity)?,
             unsent,
-            diagnostics: Dispatch::new(own),
+            diagnostics: Dispatch::new(diagnostics),
             journal,
             owns_console,
             terminal,
@@ -169,7 +172,7 @@ impl Sinks {
             logs: Mutex::default(),
             queue_capacity,
             logger: Arc::downgrade(logger),
-            callback: back.clone(),
+            callback: callback.clone(),
         })
     }
 
@@ -285,9 +288,12 @@ impl Sinks {
             )
             .ok()
         };
-        let own =
-            if out == StdStream::Output { self.stdout.get_or_init(start).as_ref() } else { None };
-        own.unwrap_or(&*self.console)
+        if out == StdStream::Output
+            && let Some(stdout) = self.stdout.get_or_init(start)
+        {
+            return stdout;
+        }
+        &self.console
     }
 
     /// Queues formatted text for the console.
@@ -341,13 +347,17 @@ impl Sinks {
                     self.send_to_console(StdStream::Error, &batch, false)
                 }
                 Sink::Raw(out) => self.send_to_console(*out, &batch, true),
-                Sink::File(share, device) => device
-                    .send_output(file_writer::Job::Lines(share.clone(), batch.clone()), &batch),
+                Sink::File(handle, device) => device
+                    .send_output(file_writer::Job::Lines(handle.clone(), batch.clone()), &batch),
             };
-            lost += if taken { 0 } else { lines };
+            if !taken {
+                lost += lines;
+            }
         }
 
-        if let Some(program) = batch.source.program.as_ref().filter(|_| bytes > 0) {
+        if let Some(program) = &batch.source.program
+            && bytes > 0
+        {
             lost += self.send_copies(program, &batch);
         }
         lost

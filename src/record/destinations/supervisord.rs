@@ -209,7 +209,9 @@ impl Sinks {
         let is_dropped =
             copies.to_syslog && !syslog().is_some_and(|it| it.send_output(batch.clone(), batch));
 
-        if let Some(observer) = own.observer.get().filter(|_| copies.to_listeners) {
+        if let Some(observer) = own.observer.get()
+            && copies.to_listeners
+        {
             let path = batch.source.path.clone();
             observer(ProgramOutput {
                 path,

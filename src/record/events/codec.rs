@@ -1,5 +1,5 @@
 //! The encoder and the decoder between typed events and the JSON fields of a [`FactLine`]. No other
-//! code knows those fields. [`super::older`] adds what earlier releases did not record.
+//! code knows those fields. [`super::compat`] adds what earlier releases did not record.
 
 use std::borrow::Cow;
 
@@ -69,9 +69,8 @@ impl FactLine {
     pub(super) fn shift_times(&mut self, by: i64) {
         if by != 0 {
             self.at = self.at.saturating_add_signed(by);
-            self.number("until")
-                .map(|at| at.saturating_add_signed(by))
-                .write(&mut self.fields, "until");
+            let until = self.number("until").map(|at| at.saturating_add_signed(by));
+            until.write(&mut self.fields, "until");
         }
     }
 
@@ -244,7 +243,9 @@ impl Field<'_> for bool {
     }
 
     fn write(self, fields: &mut Fields, name: &str) {
-        self.then_some(true).write(fields, name);
+        if self {
+            Some(true).write(fields, name);
+        }
     }
 }
 
@@ -361,12 +362,17 @@ with_names! {
 impl Field<'_> for Option<Exit> {
     fn read(line: &FactLine, name: &str) -> Self {
         let number = |name| Option::<i32>::read(line, name);
-        let is_unobserved = || line.flag("unobserved") || compat::was_unobserved(line);
-
-        (number("exit_code").map(Exit::Code))
-            .or_else(|| number("exit_signal").map(Exit::Signal))
-            .or_else(|| Option::<Reason>::read(line, name).map(Exit::Reason))
-            .or_else(|| is_unobserved().then_some(Exit::Unknown))
+        if let Some(code) = number("exit_code") {
+            Some(Exit::Code(code))
+        } else if let Some(signal) = number("exit_signal") {
+            Some(Exit::Signal(signal))
+        } else if let Some(reason) = Option::<Reason>::read(line, name) {
+            Some(Exit::Reason(reason))
+        } else if line.flag("unobserved") || compat::was_unobserved(line) {
+            Some(Exit::Unknown)
+        } else {
+            None
+        }
     }
 
     fn write(self, fields: &mut Fields, name: &str) {

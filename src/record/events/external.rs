@@ -86,7 +86,9 @@ impl Link {
     /// Describes the change with its cause and with the incident on the provider's node.
     fn description(&self) -> String {
         let mut text = self.summary();
-        if let Some(cause) = self.cause.as_ref().filter(|_| self.change.is_some()) {
+        if let Some(cause) = &self.cause
+            && self.change.is_some()
+        {
             text.push_str(&format!(" {cause}"));
         }
         if self.incident != 0 {

@@ -441,19 +441,7 @@ impl<'a> FactWriter<'a> {
                 (Event::Backoff { until, n: Some(n) }, text)
             }
             What::Asked { within } => self.stop_requested(within),
-            What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
-                plain(EventKind::Killed, "killed: the task is cancelled")
-            }
-            What::Killed
-                if !self.extras.is_brutal_kill
-                    && self.extras.worker.is_some_and(|worker| worker.supervisord.is_none()) =>
-            {
-                plain(
-                    EventKind::Killed,
-                    "killed: SIGKILL to all its processes; the key `shutdown` sets the stop timeout",
-                )
-            }
-            What::Killed => plain(EventKind::Killed, "killed: SIGKILL to all its processes"),
+            What::Killed => plain(EventKind::Killed, self.killed()),
             What::Stuck => plain(EventKind::Stuck, "killed, but has not exited"),
             What::ReportChildTerminated { reason } => (
                 Event::ReportChildTerminated { reason: Some(reason) },
@@ -591,7 +579,7 @@ impl<'a> FactWriter<'a> {
 
     fn ended(&self, exit: Exit, reason: Reason, asked: bool) -> (Event<'a>, String) {
         let is_explained = matches!(reason, Reason::NotReady | Reason::Sick);
-        let error = self.extras.error.filter(|_| !is_explained);
+        let error = if is_explained { None } else { self.extras.error };
         let is_unexplained = !is_explained && error.is_none() && !asked;
         let by_operator = is_unexplained && self.extras.by_hand.map(Exit::Signal) == Some(exit);
 
@@ -626,20 +614,19 @@ impl<'a> FactWriter<'a> {
         let Some(worker) =
             self.extras.worker.filter(|worker| !worker.task && !self.extras.is_external)
         else {
-            let text = within
-                .map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
+            let text = match within {
+                Some(_) => format!("asked to stop: timeout {time}"),
+                None => "asked to stop".to_owned(),
+            };
             return (Event::Asked { within_ms, signal: None }, text);
         };
 
         let signal = format::signal(worker.stop.signal);
         let wait =
             worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
-        let text = match worker
-            .stop
-            .command
-            .as_ref()
-            .and_then(|command| container::inside(command).first())
-        {
+        let program =
+            worker.stop.command.as_ref().and_then(|command| container::inside(command).first());
+        let text = match program {
             _ if worker.stop_input().is_some() => {
                 format!("asked to stop: console input, then {signal}, timeout {time}")
             }
@@ -649,6 +636,16 @@ impl<'a> FactWriter<'a> {
             None => format!("asked to stop: {signal}, timeout {time}"),
         };
         (Event::Asked { within_ms, signal: Some(Cow::Owned(signal)) }, text)
+    }
+
+    fn killed(&self) -> &'static str {
+        match self.extras.worker {
+            Some(worker) if worker.task => "killed: the task is cancelled",
+            Some(worker) if !self.extras.is_brutal_kill && worker.supervisord.is_none() => {
+                "killed: SIGKILL to all its processes; the key `shutdown` sets the stop timeout"
+            }
+            _ => "killed: SIGKILL to all its processes",
+        }
     }
 
     fn limit_exceeded(&self, then: Exhausted, own_limit: bool) -> String {

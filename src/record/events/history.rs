@@ -51,10 +51,12 @@ pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec
 /// Returns how many of the run state's events are already in a history that ends with `last`.
 pub(in crate::record) fn count_already_written(last: Option<Mark>, recent: &[Mark]) -> usize {
     let Some(last) = last else { return 0 };
-    let same = recent.iter().rposition(|mark| *mark == last);
+    if let Some(at) = recent.iter().rposition(|mark| *mark == last) {
+        return at + 1;
+    }
     // If `last` is from another boot, or too old for the run state, only later events are certainly
     // missing.
-    same.map_or_else(|| recent.iter().take_while(|mark| mark.at <= last.at).count(), |at| at + 1)
+    recent.iter().take_while(|mark| mark.at <= last.at).count()
 }
 
 /// Returns the last event of a history. Only the end of the history is read.
@@ -73,8 +75,7 @@ pub(in crate::record) fn for_each_event(
     for mut file in open_all(path)? {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        let facts = bytes.split(|byte| *byte == b'\n').filter_map(decode);
-        for (line, json) in facts {
+        for (line, json) in bytes.split(|byte| *byte == b'\n').filter_map(decode) {
             each(line, json);
         }
     }

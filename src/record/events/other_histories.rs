@@ -21,7 +21,7 @@ pub(crate) fn directories(own: &Path, trees: &[String]) -> Vec<PathBuf> {
     let is_tree = |path: &&Path| trees.iter().any(|tree| path.ends_with(tree));
     // A history is in `STATE/ID`, or with `--state` in `STATE/ID/history`. An embedding program
     // chooses its own place.
-    let below = own.parent().filter(|_| own.ends_with("history")).filter(is_tree);
+    let below = if own.ends_with("history") { own.parent().filter(is_tree) } else { None };
     let Some(state) = below.or(Some(own).filter(is_tree)).and_then(Path::parent) else {
         return Vec::new();
     };
@@ -46,15 +46,16 @@ pub(crate) fn events(own: &Path, trees: &[String], since: u64) -> Vec<Vec<FactLi
     };
     let read = |directory: PathBuf| {
         let mut facts: Vec<FactLine> = Vec::new();
-        let _ = history_tail::backwards(
-            &history_tail::open(Some(&directory)).ok()?,
-            &mut |mark, json| {
-                if paths.iter().any(|path| path.find(json).is_some()) {
-                    facts.extend(serde_json::from_slice(json).ok().filter(is_wanted));
-                }
-                if mark.at < since { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            },
-        );
+        let files = history_tail::open(Some(&directory)).ok()?;
+        let _ = history_tail::backwards(&files, &mut |mark, json| {
+            if paths.iter().any(|path| path.find(json).is_some())
+                && let Ok(fact) = serde_json::from_slice(json)
+                && is_wanted(&fact)
+            {
+                facts.push(fact);
+            }
+            if mark.at < since { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
         facts.reverse();
         facts.iter().any(|fact| !fact.path.is_empty()).then(|| steady(facts))
     };

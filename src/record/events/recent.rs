@@ -64,11 +64,13 @@ impl RecentEvents {
     pub(in crate::record) fn open(
         run: &Path,
         bytes: u64,
-        ledger: &mut EventStore,
+        store: &mut EventStore,
         losses: &mut OpenLosses,
     ) -> (RecentEvents, Vec<InheritedEvent>) {
-        let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
-        if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
+        let boot_file = run.join("facts.boot");
+        let boot = clock::boot().unwrap_or_default();
+        let is_same_boot = std::fs::read_to_string(&boot_file).is_ok_and(|stored| stored == boot);
+        if !is_same_boot {
             // Errors are ignored here, because the first append will then fail too and report it.
             let old = history::files(&events_file(run))
                 .into_iter()
@@ -76,23 +78,18 @@ impl RecentEvents {
             for file in old {
                 let _ = std::fs::remove_file(file);
             }
-            let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
+            let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot_file, &boot));
         }
         let mut facts = Vec::new();
         let each = |line: FactLine, json: &[u8]| {
-            ledger.restore(&line);
+            store.restore(&line);
             losses.read(&line);
             facts.push(InheritedEvent::new(&line, json));
         };
         // Events that cannot be read are skipped.
         let _ = history::for_each_event(&events_file(run), each);
-        (
-            RecentEvents {
-                file: RotatingFile::new(events_file(run), Some(bytes / 2), 1),
-                failing: false,
-            },
-            facts,
-        )
+        let file = RotatingFile::new(events_file(run), Some(bytes / 2), 1);
+        (RecentEvents { file, failing: false }, facts)
     }
 
     /// Appends events in the history's encoding. If that fails, they are still in memory and on
@@ -100,7 +97,9 @@ impl RecentEvents {
     pub(in crate::record) fn append(&mut self, lines: &[u8]) {
         self.file.close_if_deleted();
         let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);
-        if let (Some(error), false) = (&failed, self.failing) {
+        if let Some(error) = &failed
+            && !self.failing
+        {
             let file = self.file.path().display();
             tracing::error!(%file, %error, "cannot save recent events for the next daemon");
         }

@@ -10,8 +10,8 @@ use super::typed::Event;
 /// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {
     let time = crate::record::format::about(std::time::Duration::from_millis(by.unsigned_abs()));
-    let way = if by < 0 { "back" } else { "forward" };
-    let text = format!("the clock of this host was set {way} by {time}");
+    let direction = if by < 0 { "back" } else { "forward" };
+    let text = format!("the clock of this host was set {direction} by {time}");
     FactLine::new(at, 0, "", 0, Event::ClockSet { by_ms: Some(by) }, text)
 }
 

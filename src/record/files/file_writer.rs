@@ -42,9 +42,9 @@ impl FileWriter {
         FileWriter { failing: Vec::new(), last_attempt: clock::precise(), callback }
     }
 
-    fn write_lines(&mut self, share: &Arc<LogFileHandle>, batch: &Batch) {
-        let file = &share.log;
-        match share.write(batch) {
+    fn write_lines(&mut self, handle: &Arc<LogFileHandle>, batch: &Batch) {
+        let file = &handle.log;
+        match handle.write(batch) {
             AppendOutcome::Written => {}
             AppendOutcome::Failed { missed, first } => {
                 batch.source.count_dropped(missed);
@@ -54,7 +54,7 @@ impl FileWriter {
                         &batch.source.path,
                         &file.error(),
                     );
-                    self.failing.push((share.clone(), batch.source.path.to_string()));
+                    self.failing.push((handle.clone(), batch.source.path.to_string()));
                     self.last_attempt = clock::precise();
                 }
             }
@@ -95,7 +95,7 @@ impl JobHandler for FileWriter {
 
     fn handle(&mut self, job: Job) {
         match job {
-            Job::Lines(share, batch) => self.write_lines(&share, &batch),
+            Job::Lines(handle, batch) => self.write_lines(&handle, &batch),
             Job::Create(handle) => handle.create(),
             Job::Reopen(file) => file.reopen_if_moved(),
             Job::Close(file) => file.close(),

@@ -76,6 +76,14 @@ struct PartialLine {
     is_replayed: bool,
 }
 
+impl PartialLine {
+    /// Returns whether a batch that begins at `offset` in its first line belongs to this line.
+    fn is_continued_by(&self, token: u64, offset: u64) -> bool {
+        let fits = if self.is_replayed { offset <= self.written } else { offset == self.written };
+        self.token == token && fits
+    }
+}
+
 /// One service's handle to a log file, with that service's settings from the tree file.
 #[derive(Debug)]
 pub(in crate::record) struct LogFileHandle {
@@ -120,7 +128,7 @@ impl LogFile {
         let access = Arc::new(LogPermissions::from_plan(worker));
         let stamp = worker.log_file.stamp;
         let is_of_supervisord = worker.supervisord.is_some();
-        let share = Arc::new(LogFileHandle {
+        let handle = Arc::new(LogFileHandle {
             log: self.clone(),
             max_size,
             keep,
@@ -128,10 +136,10 @@ impl LogFile {
             is_of_supervisord,
             stamp,
         });
-        let mut shares = self.handles.locked();
-        shares.retain(|share| share.strong_count() > 0);
-        shares.push(Arc::downgrade(&share));
-        share
+        let mut handles = self.handles.locked();
+        handles.retain(|handle| handle.strong_count() > 0);
+        handles.push(Arc::downgrade(&handle));
+        handle
     }
 
     /// Returns whether the service with this token may write now.
@@ -141,11 +149,11 @@ impl LogFile {
 
     /// Notes that the service with this token has begun (`open`) or finished a long line.
     pub(in crate::record) fn set_line_open(&self, token: u64, open: bool) {
-        let mut line_of = self.open_line_owner.locked();
-        match open {
-            true => *line_of = Some(token),
-            false if *line_of == Some(token) => *line_of = None,
-            false => {}
+        let mut owner = self.open_line_owner.locked();
+        if open {
+            *owner = Some(token);
+        } else if *owner == Some(token) {
+            *owner = None;
         }
     }
 
@@ -230,7 +238,8 @@ impl LogFileHandle {
         }
 
         let token = batch.source.token;
-        if !std::mem::replace(&mut writer.has_written, true) {
+        if !writer.has_written {
+            writer.has_written = true;
             let unfinished = writer.file.file.unfinished_line();
             let written =
                 unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
@@ -247,18 +256,13 @@ impl LogFileHandle {
             return AppendOutcome::Written;
         }
 
-        let long = writer.partial_line.take().filter(|long| {
-            long.token == token
-                && if long.is_replayed {
-                    batch.offset <= long.written
-                } else {
-                    batch.offset == long.written
-                }
-        });
+        // The unfinished line is forgotten unless this batch continues it.
+        let continued =
+            writer.partial_line.take().filter(|line| line.is_continued_by(token, batch.offset));
         let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
-        let there = long.map_or(0, |long| long.written - batch.offset);
-        let skip = if has_newline { 1 } else { usize::try_from(there).unwrap_or(end).min(end) };
-        let mut bytes = self.with_prefixes(batch, skip, long.is_some());
+        let in_file = continued.map_or(0, |line| line.written - batch.offset);
+        let skip = if has_newline { 1 } else { usize::try_from(in_file).unwrap_or(end).min(end) };
+        let mut bytes = self.with_prefixes(batch, skip, continued.is_some());
 
         let postponed = std::mem::take(&mut writer.postponed);
         let lines = batch.lines + memchr::memchr_iter(b'\n', &postponed).count() as u64;
@@ -266,15 +270,16 @@ impl LogFileHandle {
             bytes = Cow::Owned([&postponed[..], &bytes[..]].concat());
         }
 
-        let word = |missed: u64, error: &str| loss_notice(&self.line_prefix(batch), missed, error);
-        let outcome = writer.file.append(&bytes, lines, long.is_some(), word);
+        let notice =
+            |missed: u64, error: &str| loss_notice(&self.line_prefix(batch), missed, error);
+        let outcome = writer.file.append(&bytes, lines, continued.is_some(), notice);
         writer.is_idle &= batch.origin.ended || self.log.is_paused();
         writer.close_if_idle();
 
         let fails = matches!(outcome, AppendOutcome::Failed { .. });
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
             let length = batch.offset + batch.bytes.len() as u64;
-            let written = long.map_or(length, |long| long.written.max(length));
+            let written = continued.map_or(length, |line| line.written.max(length));
             writer.partial_line =
                 Some(PartialLine { token, written, is_replayed: written > length });
         }
@@ -302,12 +307,14 @@ impl LogFileHandle {
     /// Combines the settings of all writers: the smallest size limit, the most rotated files, and
     /// the first configured permissions.
     fn combined_settings(&self) -> (Option<u64>, u32, Arc<LogPermissions>) {
-        let shares = self.log.handles.locked();
-        let all: Vec<Arc<LogFileHandle>> = shares.iter().filter_map(Weak::upgrade).collect();
-        let max_size = all.iter().filter_map(|share| share.max_size).chain(self.max_size).min();
-        let keep = all.iter().map(|share| share.keep).max().unwrap_or(self.keep);
-        let access =
-            all.iter().find(|share| share.access.is_configured()).map(|share| share.access.clone());
+        let handles = self.log.handles.locked();
+        let all: Vec<Arc<LogFileHandle>> = handles.iter().filter_map(Weak::upgrade).collect();
+        let max_size = all.iter().filter_map(|handle| handle.max_size).chain(self.max_size).min();
+        let keep = all.iter().map(|handle| handle.keep).max().unwrap_or(self.keep);
+        let access = all
+            .iter()
+            .find(|handle| handle.access.is_configured())
+            .map(|handle| handle.access.clone());
         (max_size, keep, access.unwrap_or_else(|| self.access.clone()))
     }
 
@@ -332,7 +339,9 @@ impl LogFileHandle {
         if matches!(self.stamp, Stamp::Time | Stamp::Both) {
             stamp = format::stamp(batch.at, clock::zone(batch.at)) + " ";
         }
-        if let Some(stream) = batch.source.name.filter(|_| self.stamp.has_stream()) {
+        if let Some(stream) = batch.source.name
+            && self.stamp.has_stream()
+        {
             stamp = stamp + stream.as_str() + " ";
         }
         stamp
@@ -354,7 +363,12 @@ impl LogFileHandle {
         missed
     }
 
-    fn with_prefixes<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {
+    fn with_prefixes<'b>(
+        &self,
+        batch: &'b Batch,
+        skip: usize,
+        continues_line: bool,
+    ) -> Cow<'b, [u8]> {
         let bytes = &batch.bytes[skip..];
         let stamp = self.line_prefix(batch);
         if stamp.is_empty() || bytes.is_empty() {
@@ -365,7 +379,7 @@ impl LogFileHandle {
         while start < bytes.len() {
             let end = memchr::memchr(b'\n', &bytes[start..])
                 .map_or(bytes.len(), |newline| start + newline + 1);
-            if start > 0 || !goes_on {
+            if start > 0 || !continues_line {
                 out.extend_from_slice(stamp.as_bytes());
             }
             out.extend_from_slice(&bytes[start..end]);

@@ -62,36 +62,34 @@ impl LossTrackingFile {
     /// failure.
     pub(in crate::record) fn retry(
         &mut self,
-        word: impl FnOnce(u64, &str) -> Vec<u8>,
+        notice: impl FnOnce(u64, &str) -> Vec<u8>,
     ) -> Option<u64> {
-        self.file.append(&word(self.missed - self.reported, &self.error)).ok()?;
+        self.file.append(&notice(self.missed - self.reported, &self.error)).ok()?;
         self.reported = 0;
 
         Some(std::mem::take(&mut self.missed))
     }
 
-    /// Appends `bytes`, preceded by a notice from `word` if earlier lines were lost. For `goes_on`,
-    /// see [`RotatingFile::append_partial`].
+    /// Appends `bytes`, preceded by the text from `notice` if earlier lines were lost. For
+    /// `continues_line`, see [`RotatingFile::append_partial`].
     pub(in crate::record) fn append(
         &mut self,
         bytes: &[u8],
         lines: u64,
-        goes_on: bool,
-        word: impl FnOnce(u64, &str) -> Vec<u8>,
+        continues_line: bool,
+        notice: impl FnOnce(u64, &str) -> Vec<u8>,
     ) -> AppendOutcome {
         let missed = self.missed;
-        let result = match missed {
-            0 => self.file.append_partial(bytes, goes_on),
-            _ => {
-                let word = word(missed - self.reported, &self.error);
-                let written = self
-                    .file
-                    .append(&word)
-                    .map_err(|unwritten| PartialWrite { written: 0, ..unwritten });
-                written.and_then(|()| {
+        let result = if missed == 0 {
+            self.file.append_partial(bytes, continues_line)
+        } else {
+            match self.file.append(&notice(missed - self.reported, &self.error)) {
+                Ok(()) => {
                     self.reported = missed;
                     self.file.append(bytes)
-                })
+                }
+                // `written` counts only the bytes of the lines, and not those of the notice.
+                Err(unwritten) => Err(PartialWrite { written: 0, ..unwritten }),
             }
         };
 
@@ -139,11 +137,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("a.log");
         let mut file = LossTrackingFile::new(RotatingFile::for_service_log(path.clone()));
-        let word = |missed: u64, _: &str| format!("{missed} dropped\n").into_bytes();
+        let notice = |missed: u64, _: &str| format!("{missed} dropped\n").into_bytes();
 
         std::fs::create_dir(&path).expect("in the way");
         assert!(matches!(
-            file.append(b"one\n", 1, false, word),
+            file.append(b"one\n", 1, false, notice),
             AppendOutcome::Failed { missed: 1, first: true }
         ));
         std::fs::remove_dir(&path).expect("away");
@@ -156,7 +154,7 @@ mod tests {
 
         let long = [[b'y'; 5000].as_slice(), b"\n"].concat();
         assert!(matches!(
-            file.append(&long, 1, false, word),
+            file.append(&long, 1, false, notice),
             AppendOutcome::Failed { missed: 1, first: false }
         ));
         let mut text = vec![0; 8192];
@@ -164,7 +162,7 @@ mod tests {
         assert!(text[4096..n].starts_with(b"1 dropped\n"));
 
         assert!(matches!(
-            file.append(b"end\n", 1, false, word),
+            file.append(b"end\n", 1, false, notice),
             AppendOutcome::Recovered { missed: 2 }
         ));
         let n = disk.read(&mut text).expect("what was written");

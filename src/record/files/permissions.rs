@@ -67,7 +67,7 @@ pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()
 impl LogPermissions {
     pub(in crate::record) fn from_plan(worker: &WorkerPlan) -> LogPermissions {
         let file = &worker.log_file;
-        let service = Some(&worker.identity).filter(|_| worker.supervisord.is_none());
+        let service = worker.supervisord.is_none().then_some(&worker.identity);
         LogPermissions {
             user: file.user.clone(),
             group: file.group.clone(),
@@ -122,12 +122,15 @@ impl LogPermissions {
     ) -> io::Result<()> {
         let owner = self.owner()?;
         let uid = owner.uid.or(before.map(Metadata::uid));
-        let gid = before.filter(|_| self.group.is_none()).map(Metadata::gid).or(owner.gid);
-        let given = fchown(file, uid, gid);
+        let gid = match before {
+            Some(rotated) if self.group.is_none() => Some(rotated.gid()),
+            _ => owner.gid,
+        };
+        let chowned = fchown(file, uid, gid);
         // Without root, changing the owner can fail. That is only an error if the tree file sets an
         // owner or group.
         if self.user.is_some() || self.group.is_some() {
-            given?;
+            chowned?;
         }
         // Set a chosen mode explicitly, so that the umask does not affect it.
         match self.chosen_mode(before) {
@@ -143,20 +146,24 @@ impl LogPermissions {
         entry: &Entry,
         file: &File,
     ) -> io::Result<()> {
-        let there = file.metadata()?;
+        let existing = file.metadata()?;
         let own = nix::unistd::geteuid().as_raw();
-        if self.preserve || !there.is_file() || there.uid() != own || !entry.may_hand_over(&there) {
+        if self.preserve
+            || !existing.is_file()
+            || existing.uid() != own
+            || !entry.may_hand_over(&existing)
+        {
             return Ok(());
         }
         let owner = self.owner()?;
-        let untouched = there.gid() == nix::unistd::getegid().as_raw();
-        let gid = owner.gid.filter(|_| self.group.is_some() || untouched);
-        if owner.uid.is_some_and(|uid| uid != there.uid())
-            || gid.is_some_and(|gid| gid != there.gid())
+        let has_default_group = existing.gid() == nix::unistd::getegid().as_raw();
+        let gid = if self.group.is_some() || has_default_group { owner.gid } else { None };
+        if owner.uid.is_some_and(|uid| uid != existing.uid())
+            || gid.is_some_and(|gid| gid != existing.gid())
         {
             fchown(file, owner.uid, gid)?;
         }
-        match self.mode.filter(|mode| *mode != there.mode() & 0o7777) {
+        match self.mode.filter(|mode| *mode != existing.mode() & 0o7777) {
             Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
             None => Ok(()),
         }
@@ -172,9 +179,9 @@ impl LogPermissions {
     /// Lets the users who may read the log file enter a new directory.
     fn apply_to_directory(&self, directory: &File) -> io::Result<()> {
         let owner = self.owner()?;
-        let given = fchown(directory, owner.uid, owner.gid);
+        let chowned = fchown(directory, owner.uid, owner.gid);
         if self.user.is_some() || self.group.is_some() {
-            given?;
+            chowned?;
         }
         let mode = self.mode.unwrap_or(DEFAULT_MODE) & 0o666;
         directory.set_permissions(Permissions::from_mode(mode | (mode & 0o444) >> 2))

@@ -121,19 +121,15 @@ const BUFFER_SIZE: u64 = 64 << 10;
 impl RotatingFile {
     /// Creates an internal file, in a directory of woodward's own.
     pub(in crate::record) fn new(path: PathBuf, max_size: Option<u64>, keep: u32) -> RotatingFile {
-        let access = None;
-        let file = None;
-        let previous = None;
-        let device_id = None;
         RotatingFile {
             path,
             max_size,
             keep,
-            access,
-            file,
+            access: None,
+            file: None,
             retry_at_size: 0,
-            previous,
-            device_id,
+            previous: None,
+            device_id: None,
             missing_since: None,
             index: None,
             waits: false,
@@ -158,7 +154,8 @@ impl RotatingFile {
         // Permissions that an apply has changed take effect immediately.
         let changed =
             access.is_configured() && self.access.as_ref().is_none_or(|old| **old != *access);
-        if let Some(open) = self.file.as_ref().filter(|_| changed)
+        if let Some(open) = &self.file
+            && changed
             && let Err(error) = safe_path::resolve(&self.path)
                 .and_then(|entry| access.apply_to_existing(&entry, &open.file))
         {
@@ -178,23 +175,27 @@ impl RotatingFile {
         self.append_partial(lines, false)
     }
 
-    /// Appends lines, of which the last may be unfinished. If `goes_on` is set, the first continues
-    /// the unfinished line at the end of the file.
+    /// Appends lines, of which the last may be unfinished. If `continues_line` is set, the first
+    /// continues the unfinished line at the end of the file.
     pub(in crate::record) fn append_partial(
         &mut self,
         lines: &[u8],
-        goes_on: bool,
+        continues_line: bool,
     ) -> Result<(), PartialWrite> {
         let mut written = 0;
         while written < lines.len() {
-            let goes_on = goes_on && written == 0;
-            let done = self.append_some(&lines[written..], goes_on).map_err(|(more, error)| {
-                // If nothing was written, reopen next time: the disk may be back, or the directory
-                // may exist by then.
-                self.file = self.file.take().filter(|_| more > 0);
-                PartialWrite { written: written + more, error }
-            })?;
-            written += done;
+            let continues_line = continues_line && written == 0;
+            match self.append_some(&lines[written..], continues_line) {
+                Ok(done) => written += done,
+                Err((more, error)) => {
+                    // If nothing was written, reopen next time: the disk may be back, or the
+                    // directory may exist by then.
+                    if more == 0 {
+                        self.file = None;
+                    }
+                    return Err(PartialWrite { written: written + more, error });
+                }
+            }
         }
         Ok(())
     }
@@ -263,27 +264,34 @@ impl RotatingFile {
 
     /// Appends as many lines as fit into the current file, and at least one if it is empty. If none
     /// fits, rotates the file instead.
-    fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
+    fn append_some(
+        &mut self,
+        lines: &[u8],
+        continues_line: bool,
+    ) -> Result<usize, (usize, io::Error)> {
         let max_size = self.max_size;
-        let again_at = self.retry_at_size;
+        let retry_at_size = self.retry_at_size;
         let index = self.index.clone();
         let waits = self.waits;
 
-        let open = self.ensure_open(goes_on).map_err(|error| (0, error))?;
-        let goes_on = goes_on && open.ends_mid_line;
-        if open.ends_mid_line && !goes_on {
+        let open = self.ensure_open(continues_line).map_err(|error| (0, error))?;
+        let continues_line = continues_line && open.ends_mid_line;
+        if open.ends_mid_line && !continues_line {
             open.file.write_all(b"\n").map_err(|error| (0, error))?;
             open.ends_mid_line = false;
             open.size += 1;
         }
 
-        let max_size =
-            max_size.filter(|_| open.regular && !open.is_descriptor && open.size >= again_at);
-        let Some(fit) = bytes_that_fit(lines, open.size, max_size, goes_on) else {
+        let may_rotate = open.regular && !open.is_descriptor && open.size >= retry_at_size;
+        let max_size = if may_rotate { max_size } else { None };
+        let Some(fit) = bytes_that_fit(lines, open.size, max_size, continues_line) else {
             self.rotate();
             return Ok(0);
         };
-        if let Some((spans, at)) = index.filter(|_| open.regular && !goes_on) {
+        if let Some((spans, at)) = index
+            && open.regular
+            && !continues_line
+        {
             spans.locked().record(open.id.1, open.size, at);
         }
 
@@ -313,28 +321,31 @@ impl RotatingFile {
     }
 
     /// Returns the file to write to, after reopening it if necessary.
-    fn ensure_open(&mut self, goes_on: bool) -> io::Result<&mut OpenFile> {
+    fn ensure_open(&mut self, continues_line: bool) -> io::Result<&mut OpenFile> {
         let now = clock::now();
-        let there = match &mut self.file {
+        let is_usable = match &mut self.file {
             // The owner of an internal file checks it, because only the owner can replace its
             // contents.
             Some(_) if self.access.is_none() => true,
             // Finish a line in the file in which it began.
-            Some(open) if goes_on && open.ends_mid_line && open.is_linked() => true,
+            Some(open) if continues_line && open.ends_mid_line && open.is_linked() => true,
             Some(open) if open.checked_at.is_some_and(|seen| now < seen + PATH_CHECK_INTERVAL) => {
                 true
             }
             Some(open) => {
-                let there = open.is_at(&self.path);
-                open.checked_at = there.then_some(now);
-                let waits = !there && open.is_linked() && !self.path.exists();
-                let since = waits.then(|| *self.missing_since.get_or_insert(now));
-                there || since.is_some_and(|since| now < since + MOVE_GRACE_PERIOD)
+                if open.is_at(&self.path) {
+                    open.checked_at = Some(now);
+                    true
+                } else {
+                    open.checked_at = None;
+                    let was_moved = open.is_linked() && !self.path.exists();
+                    was_moved && now < *self.missing_since.get_or_insert(now) + MOVE_GRACE_PERIOD
+                }
             }
             None => false,
         };
 
-        if !there {
+        if !is_usable {
             self.missing_since = None;
             match self.open() {
                 Ok(open) => self.file = Some(open),
@@ -515,8 +526,13 @@ fn append_options() -> OpenOptions {
 }
 
 /// Returns how many bytes of `lines` fit into a file of `size` bytes, or `None` if it must be
-/// rotated first. The rest of a continued line (`goes_on`) always stays with its beginning.
-fn bytes_that_fit(lines: &[u8], size: u64, max_size: Option<u64>, goes_on: bool) -> Option<usize> {
+/// rotated first. The rest of a continued line (`continues_line`) always stays with its beginning.
+fn bytes_that_fit(
+    lines: &[u8],
+    size: u64,
+    max_size: Option<u64>,
+    continues_line: bool,
+) -> Option<usize> {
     let Some(max) = max_size else { return Some(lines.len()) };
     let room = usize::try_from(max.saturating_sub(size)).unwrap_or(usize::MAX);
     if lines.len() <= room {
@@ -524,7 +540,7 @@ fn bytes_that_fit(lines: &[u8], size: u64, max_size: Option<u64>, goes_on: bool)
     }
     match memchr::memrchr(b'\n', &lines[..room]) {
         Some(newline) => Some(newline + 1),
-        None if size == 0 || goes_on => {
+        None if size == 0 || continues_line => {
             Some(memchr::memchr(b'\n', lines).map_or(lines.len(), |newline| newline + 1))
         }
         None => None,

@@ -116,11 +116,11 @@ pub(in crate::record) fn files(path: &Path) -> Vec<PathBuf> {
 /// oldest beyond `keep`.
 pub(in crate::record) fn rotate(log: &Entry, keep: u32, place: DirectoryKind) -> io::Result<()> {
     let directory = log.directory();
-    let there = numbered_files(log);
+    let existing = numbered_files(log);
     let mut ours: Vec<u32> = match place {
-        DirectoryKind::Own => there.keys().copied().collect(),
-        DirectoryKind::Shared => own_numbers(log, &there),
-        DirectoryKind::Supervisord => there.keys().copied().filter(|n| *n <= keep).collect(),
+        DirectoryKind::Own => existing.keys().copied().collect(),
+        DirectoryKind::Shared => own_numbers(log, &existing),
+        DirectoryKind::Supervisord => existing.keys().copied().filter(|n| *n <= keep).collect(),
     };
 
     // Delete first, because that frees space on a full disk. Files that cannot be deleted are
@@ -175,14 +175,14 @@ fn metadata(log: &Entry, name: &OsStr) -> Option<Metadata> {
 }
 
 /// Returns the numbers of the files that are provably woodward's, newest first.
-fn own_numbers(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+fn own_numbers(log: &Entry, existing: &BTreeMap<u32, Metadata>) -> Vec<u32> {
     let Ok(list) = read_manifest(log) else {
-        return own_numbers_without_manifest(log, there, false);
+        return own_numbers_without_manifest(log, existing, false);
     };
     let known: Vec<ManifestEntry> = list.lines().filter_map(ManifestEntry::parse).collect();
     let is_known =
         |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
-    there.iter().filter(is_known).map(|(n, _)| *n).collect()
+    existing.iter().filter(is_known).map(|(n, _)| *n).collect()
 }
 
 /// Replaces a damaged manifest, whose files would otherwise never be deleted. Returns whether it
@@ -200,9 +200,10 @@ pub(in crate::record) fn repair_manifest(log: &Entry) -> io::Result<bool> {
         _ => return Ok(false),
     }
 
-    let there = numbered_files(log);
-    let ours =
-        own_numbers(log, &there).into_iter().chain(own_numbers_without_manifest(log, &there, true));
+    let existing = numbered_files(log);
+    let ours = own_numbers(log, &existing)
+        .into_iter()
+        .chain(own_numbers_without_manifest(log, &existing, true));
     let ours: BTreeSet<(u32, u32)> = ours.map(|n| (n, n)).collect();
 
     log.directory().rename(&manifest_name(log), &hidden_name(log, ".rotated.damaged"))?;
@@ -223,30 +224,30 @@ pub(in crate::record) fn init_manifest(log: &Entry) {
 /// operator is newer than that.
 fn own_numbers_without_manifest(
     log: &Entry,
-    there: &BTreeMap<u32, Metadata>,
+    existing: &BTreeMap<u32, Metadata>,
     is_manifest_damaged: bool,
 ) -> Vec<u32> {
     let Ok(current) = log.metadata() else { return Vec::new() };
     let own = nix::unistd::geteuid().as_raw();
     // In a setgid directory, files get the directory's group.
-    let group = Some(log.directory().metadata())
-        .filter(|above| above.mode() & 0o2000 != 0)
-        .map(|above| above.gid());
-    let group = group.unwrap_or(nix::unistd::getegid().as_raw());
+    let directory = log.directory().metadata();
+    let is_setgid = directory.mode() & 0o2000 != 0;
+    let group = if is_setgid { directory.gid() } else { nix::unistd::getegid().as_raw() };
     let mut found = Vec::new();
     let mut younger = current;
-    for (at, (n, file)) in there.iter().enumerate() {
+    for (at, (n, file)) in existing.iter().enumerate() {
         // One number may be missing if the power failed between two renames.
-        let in_row = *n as usize <= at + 2;
-        let rights = (file.uid(), file.gid(), file.nlink()) == (own, group, 1)
+        let is_in_sequence = *n as usize <= at + 2;
+        let has_default_permissions = (file.uid(), file.gid(), file.nlink()) == (own, group, 1)
             && file.mode() & 0o7777 & !permissions::DEFAULT_MODE == 0;
         // Later releases pass the permissions of a log on to the next file.
         let access = |it: &Metadata| (it.uid(), it.gid(), it.mode(), it.nlink());
-        let rights = rights || is_manifest_damaged && access(file) == access(current);
+        let has_own_permissions =
+            has_default_permissions || (is_manifest_damaged && access(file) == access(current));
         let born = nanos(younger.created());
-        let before =
-            nanos(file.modified()) <= if born == 0 { nanos(younger.modified()) } else { born };
-        if !in_row || !rights || !before {
+        let next_began = if born == 0 { nanos(younger.modified()) } else { born };
+        let was_finished_first = nanos(file.modified()) <= next_began;
+        if !is_in_sequence || !has_own_permissions || !was_finished_first {
             break;
         }
         found.push(*n);
@@ -278,9 +279,11 @@ fn write_manifest(log: &Entry, moves: &[(u32, u32)]) -> io::Result<()> {
         new.remove()?;
     }
     let written = new.create(atomic_file::ORDINARY)?.write_all(text.as_bytes());
-    written
-        .and_then(|()| directory.rename(new.name(), &manifest_name(log)))
-        .inspect_err(|_| drop(new.remove()))
+    let result = written.and_then(|()| directory.rename(new.name(), &manifest_name(log)));
+    if result.is_err() {
+        let _ = new.remove();
+    }
+    result
 }
 
 fn manifest_name(log: &Entry) -> OsString {

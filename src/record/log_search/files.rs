@@ -199,9 +199,9 @@ impl Cursor for FileCursor {
             }
             let mut stream = self.stream;
             if self.has_stream
-                && let Some((word @ (b"stdout " | b"stderr "), rest)) = text.split_at_checked(7)
+                && let Some((prefix @ (b"stdout " | b"stderr "), rest)) = text.split_at_checked(7)
             {
-                stream = Some(if word == b"stdout " { "stdout" } else { "stderr" });
+                stream = Some(if prefix == b"stdout " { "stdout" } else { "stderr" });
                 text = rest;
             }
 

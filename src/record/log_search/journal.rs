@@ -58,7 +58,11 @@ impl Record {
     pub(super) fn into_line(self) -> Option<Line> {
         let number = |text: Option<String>| text?.parse().ok();
         let at = self.at();
-        let text = self.message.filter(|_| self.woodward_kind.is_none())?.into_text();
+        let is_event = self.woodward_kind.is_some();
+        if is_event {
+            return None;
+        }
+        let text = self.message?.into_text();
         let seq = number(self.woodward_seq)?;
         let generation = number(self.woodward_generation)?;
         Some(Line {
@@ -195,9 +199,8 @@ impl Cursor for JournalCursor {
                 }
             }
         }
-        self.released
-            .pop_front()
-            .map(|line| *entry = FoundLine { sort_time: line.at, line })
-            .is_some()
+        let Some(line) = self.released.pop_front() else { return false };
+        *entry = FoundLine { sort_time: line.at, line };
+        true
     }
 }

@@ -59,7 +59,8 @@ impl Read for Program {
 impl Drop for Program {
     fn drop(&mut self) {
         // These fail only if the program has already exited.
-        let _ = (self.child.kill(), self.child.wait());
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 

@@ -86,11 +86,9 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
 
     let by_number = parts.iter().all(|part| part.number.is_some());
     parts.stable_sort_by_key(|part| {
-        (
-            part.number == Some(0),
-            part.metadata.modified().ok().filter(|_| !by_number),
-            Reverse(part.number),
-        )
+        let is_current = part.number == Some(0);
+        let modified = if by_number { None } else { part.metadata.modified().ok() };
+        (is_current, modified, Reverse(part.number))
     });
     (parts, failures)
 }

@@ -68,7 +68,9 @@ pub trait Cursor {
 /// Lines from the daemon's memory that have already been filtered.
 impl Cursor for std::vec::IntoIter<Line> {
     fn next(&mut self, _: &Filter, entry: &mut FoundLine, _: &mut Warnings) -> bool {
-        Iterator::next(self).map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
+        let Some(line) = Iterator::next(self) else { return false };
+        *entry = FoundLine { sort_time: line.at, line };
+        true
     }
 }
 
@@ -94,6 +96,53 @@ impl Stream<'_> {
     /// Returns the time from which memory has every line.
     fn memory_from(&self) -> u64 {
         self.truncated_at().map_or(self.store.opened, |(_, at)| at + 1)
+    }
+}
+
+/// The streams of a search, by where their older lines are stored.
+#[derive(Default)]
+struct StreamsByStorage<'a> {
+    files: BTreeMap<&'a std::path::Path, (&'a StoredFile, Vec<Stream<'a>>)>,
+    /// The key is the user ID of the journal records.
+    journals: BTreeMap<u32, Vec<Stream<'a>>>,
+    /// The key is the log file of `run -d`.
+    detached: BTreeMap<&'a std::path::Path, Vec<Stream<'a>>>,
+    unstored: Vec<Stream<'a>>,
+}
+
+impl<'a> StreamsByStorage<'a> {
+    fn new(stores: &'a [Store], memory: &[Line]) -> StreamsByStorage<'a> {
+        let runs = newest_runs(memory);
+        let mut streams = StreamsByStorage::default();
+        for store in stores {
+            let stream = Stream {
+                store,
+                first: runs.get(&(&*store.path, store.stream.as_deref())).copied(),
+            };
+            match (&store.file, store.journal_uid) {
+                (Some(file), _) => {
+                    streams.files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream)
+                }
+                (None, Some(uid)) => {
+                    // The history does not say whether the output has gone to the journal.
+                    if let Some(log) = &store.detached_log
+                        && store.opened == u64::MAX
+                    {
+                        streams
+                            .detached
+                            .entry(log)
+                            .or_default()
+                            .push(Stream { store, first: stream.first });
+                    }
+                    streams.journals.entry(uid).or_default().push(stream);
+                }
+                (None, None) => match &store.detached_log {
+                    Some(log) => streams.detached.entry(log).or_default().push(stream),
+                    None => streams.unstored.push(stream),
+                },
+            }
+        }
+        streams
     }
 }
 
@@ -167,40 +216,8 @@ impl<'a> Search<'a> {
             warnings: Warnings::default(),
         };
         let past = LazyCell::new(|| EarlierActivity::from_histories(histories()));
-        let runs = newest_runs(&memory);
-
-        let mut files: BTreeMap<&std::path::Path, (&StoredFile, Vec<Stream<'_>>)> = BTreeMap::new();
-        let mut journals: BTreeMap<u32, Vec<Stream<'_>>> = BTreeMap::new();
-        let mut detached: BTreeMap<&std::path::Path, Vec<Stream<'_>>> = BTreeMap::new();
-        let mut unstored = Vec::new();
-        for store in stores {
-            let stream = Stream {
-                store,
-                first: runs.get(&(&*store.path, store.stream.as_deref())).copied(),
-            };
-            match (&store.file, store.journal_uid) {
-                (Some(file), _) => {
-                    files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream)
-                }
-                (None, Some(uid)) => {
-                    // The history does not say whether the output has gone to the journal.
-                    if let Some(log) =
-                        store.detached_log.as_ref().filter(|_| store.opened == u64::MAX)
-                    {
-                        detached
-                            .entry(log)
-                            .or_default()
-                            .push(Stream { store, first: stream.first });
-                    }
-                    journals.entry(uid).or_default().push(stream);
-                }
-                (None, None) => match &store.detached_log {
-                    Some(log) => detached.entry(log).or_default().push(stream),
-                    None => unstored.push(stream),
-                },
-            }
-        }
-
+        let StreamsByStorage { files, journals, detached, mut unstored } =
+            StreamsByStorage::new(stores, &memory);
         let block_size =
             (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
         for (file, streams) in files.into_values() {
@@ -300,8 +317,9 @@ impl<'a> Search<'a> {
         let is_only = |name: &&str| {
             streams.iter().all(|stream| stream.store.stream.as_deref() == Some(*name))
         };
-        cursor.stream =
-            ["stdout", "stderr"].into_iter().find(is_only).filter(|_| file.writers <= 1);
+        if file.writers <= 1 {
+            cursor.stream = ["stdout", "stderr"].into_iter().find(is_only);
+        }
 
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
@@ -375,7 +393,9 @@ impl<'a> Search<'a> {
         lines.stable_sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
 
-        if let Some(until) = rotated_before.filter(|until| self.asks_for(*until)) {
+        if let Some(until) = rotated_before
+            && self.asks_for(until)
+        {
             for stream in streams {
                 self.warnings.add_gap(&stream.store.path, until, GapCause::File);
             }

@@ -111,12 +111,12 @@ impl UnitCursor {
             // journalctl refuses a count that does not fit into an int.
             let last = self.last.and_then(|count| i32::try_from(count).ok());
             let mut options = Vec::from_iter(last.map(|count| format!("--lines={count}")));
-            options.extend(
-                (filter.since >= 1000).then(|| format!("--since=@{}", filter.since / 1000)),
-            );
-            options.extend(
-                (filter.until < u64::MAX).then(|| format!("--until=@{}", filter.until / 1000 + 1)),
-            );
+            if filter.since >= 1000 {
+                options.push(format!("--since=@{}", filter.since / 1000));
+            }
+            if filter.until < u64::MAX {
+                options.push(format!("--until=@{}", filter.until / 1000 + 1));
+            }
             self.lines = Some(self.journal.read(options)?);
         }
 
@@ -132,9 +132,17 @@ impl UnitCursor {
 
 impl Cursor for UnitCursor {
     fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool {
-        let line =
-            self.next_line(filter).inspect_err(|error| warnings.unreadable("the journal", error));
-        line.ok().flatten().map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
+        match self.next_line(filter) {
+            Ok(Some(line)) => {
+                *entry = FoundLine { sort_time: line.at, line };
+                true
+            }
+            Ok(None) => false,
+            Err(error) => {
+                warnings.unreadable("the journal", &error);
+                false
+            }
+        }
     }
 
     fn skip_to_last(&mut self, count: usize) {

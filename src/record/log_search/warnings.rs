@@ -93,7 +93,9 @@ impl Warnings {
                 let omitted = warnings.split_off(MAX_SHOWN).len();
                 warnings.push(format!("{omitted} similar warnings are not shown"));
             }
-            if let Some((last, hint)) = warnings.last_mut().zip(hint) {
+            if let Some(last) = warnings.last_mut()
+                && let Some(hint) = hint
+            {
                 last.push_str(&format!(" ({hint})"));
             }
             all.extend(warnings);
@@ -158,7 +160,9 @@ fn print(warnings: Vec<String>, hint: Option<&str>) {
             warnings.len() - MAX_SHOWN
         ));
     }
-    if let Some(hint) = hint.filter(|_| !warnings.is_empty()) {
+    if let Some(hint) = hint
+        && !warnings.is_empty()
+    {
         print_stderr(format_args!("hint: {hint}"));
     }
 }

@@ -42,7 +42,8 @@ impl Record {
             sleep(PROGRESS_INTERVAL).await;
 
             let latest = totals.progress.load(Ordering::SeqCst);
-            if std::mem::replace(&mut progress, latest) != latest {
+            if latest != progress {
+                progress = latest;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() >= self.0.places.settings.flush_within.0 {
                 return;

@@ -32,9 +32,11 @@ impl LineSeconds {
     /// Notes that the lines from `seq` on were read at the time `at`.
     pub(super) fn note(&mut self, seq: u64, at: u64) {
         let second = at / 1000;
-        if std::mem::replace(&mut self.latest, second) != second
-            && self.append(seq, second).is_err()
-        {
+        if second == self.latest {
+            return;
+        }
+        self.latest = second;
+        if self.append(seq, second).is_err() {
             // The earlier entries would give these lines a wrong time.
             self.remove();
         }

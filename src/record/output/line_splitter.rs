@@ -199,7 +199,7 @@ impl LineSplitter {
 
     fn move_chunk(&mut self) -> PollResult {
         let source = self.source.clone();
-        let mut intake = source.reader.locked();
+        let mut reader = source.reader.locked();
         let window = source.backpressure.as_deref().filter(|window| window.applies());
         if window.is_some_and(Backpressure::is_full) {
             // A written batch ends this wait, so it has no deadline.
@@ -207,12 +207,12 @@ impl LineSplitter {
             return PollResult::Blocked;
         }
 
-        let moved = self.pump(&mut intake, window);
-        let fill = intake.pipe.fill(moved);
-        if intake.read_origin() != self.origin {
-            let turn = intake.read_origin();
-            drop(intake);
-            self.switch_origin(turn);
+        let moved = self.pump(&mut reader, window);
+        let fill = reader.pipe.fill(moved);
+        if reader.read_origin() != self.origin {
+            let origin = reader.read_origin();
+            drop(reader);
+            self.switch_origin(origin);
             return PollResult::Progress(fill);
         }
         if self.has_to_wait() {
@@ -221,9 +221,9 @@ impl LineSplitter {
 
         let mut bytes = std::mem::take(&mut self.unfinished);
         let mut before = bytes.len();
-        let piece = intake.read(&mut bytes);
-        let fill = fill.max(intake.pipe.fill(bytes.len() - before));
-        drop(intake);
+        let piece = reader.read(&mut bytes);
+        let fill = fill.max(reader.pipe.fill(bytes.len() - before));
+        drop(reader);
         let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty())
         else {
             self.unfinished = bytes;
@@ -232,10 +232,10 @@ impl LineSplitter {
 
         let start = piece.position - piece.len as u64;
         let mut done = 0;
-        for (place, turn) in &piece.marks {
+        for (place, origin) in &piece.marks {
             let rest = bytes.split_off(before + place - done);
             self.process_bytes(bytes, start + *place as u64);
-            self.switch_origin(*turn);
+            self.switch_origin(*origin);
             bytes = rest;
             done = *place;
             before = 0;
@@ -248,18 +248,18 @@ impl LineSplitter {
 
     /// Moves output from the FIFO into the segment, and returns the number of bytes taken from the
     /// FIFO.
-    fn pump(&mut self, intake: &mut PipeReader, window: Option<&Backpressure>) -> usize {
-        if intake.is_sealed || window.is_some() && intake.pipe.unread().unwrap_or(0) > 0 {
+    fn pump(&mut self, reader: &mut PipeReader, window: Option<&Backpressure>) -> usize {
+        if reader.is_sealed || window.is_some() && reader.pipe.unread().unwrap_or(0) > 0 {
             return 0;
         }
 
-        match intake.pipe.pump() {
-            Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
+        match reader.pipe.pump() {
+            Ok(moved) if moved > 0 || !reader.pipe.is_full().unwrap_or(false) => moved,
             // Writing the earlier batches frees space.
             _ if window.is_some_and(Backpressure::has_unwritten) => 0,
             _ => {
-                let generation = intake.write_origin().generation;
-                self.free_space(&mut intake.pipe, generation)
+                let generation = reader.write_origin().generation;
+                self.free_space(&mut reader.pipe, generation)
             }
         }
     }
@@ -327,7 +327,9 @@ impl LineSplitter {
 
     /// Notes a loss that was not intended, and records the first one of a series.
     fn open_problem(&mut self, why: &str) {
-        if self.quiet_at.replace(clock::now() + QUIET_TIME).is_none() {
+        let is_first = self.quiet_at.is_none();
+        self.quiet_at = Some(clock::now() + QUIET_TIME);
+        if is_first {
             self.record(EventKind::OutputLost, &format!("loses lines of its output: {why}"));
         }
     }
@@ -340,14 +342,16 @@ impl LineSplitter {
     }
 
     fn has_to_wait(&mut self) -> bool {
-        let patience = if !self.source.waits() && !self.sinks.have_space(&self.source.sinks) {
+        let timeout = if !self.source.waits() && !self.sinks.have_space(&self.source.sinks) {
             Some(FULL_SINK_TIMEOUT)
+        } else if !self.source.may_write() {
+            Some(log_file::LONG_LINE_TIMEOUT)
         } else {
-            (!self.source.may_write()).then_some(log_file::LONG_LINE_TIMEOUT)
+            None
         };
-        self.flow = match (self.flow, patience) {
+        self.flow = match (self.flow, timeout) {
             (_, None) => Flow::Free,
-            (Flow::Free, Some(patience)) => Flow::Waiting(clock::now() + patience),
+            (Flow::Free, Some(timeout)) => Flow::Waiting(clock::now() + timeout),
             (Flow::Waiting(until), _) if clock::now() < until => Flow::Waiting(until),
             (Flow::Waiting(_) | Flow::Dropping, _) => Flow::Dropping,
         };
@@ -365,17 +369,17 @@ impl LineSplitter {
             return;
         }
         self.report_at = None;
-        let missed = std::mem::take(&mut self.losses);
-        if missed.keeper_bytes > 0 {
+        let losses = std::mem::take(&mut self.losses);
+        if losses.keeper_bytes > 0 {
             self.emit_notice(format!(
                 "woodward: {} bytes dropped: {DAEMON_WAS_DOWN}\n",
-                missed.keeper_bytes
+                losses.keeper_bytes
             ));
         }
         for (lines, why) in [
-            (missed.rate_limited, " by log_rate_limit".to_owned()),
-            (missed.slow_sink, format!(": {SLOW_SINK}")),
-            (missed.no_space, format!(": {NO_SPACE}")),
+            (losses.rate_limited, " by log_rate_limit".to_owned()),
+            (losses.slow_sink, format!(": {SLOW_SINK}")),
+            (losses.no_space, format!(": {NO_SPACE}")),
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
@@ -404,26 +408,27 @@ impl LineSplitter {
             return 0;
         }
         // A `ready.log` probe must still see its line, even though the line is discarded.
-        let thrown = pipe
+        let discarded = pipe
             .discard_with(|bytes| self.source.notify_waiters(generation, bytes))
             .unwrap_or_default();
-        if thrown.bytes > 0 {
-            self.count_loss(|missed| &mut missed.no_space, thrown.lines.max(1));
+        if discarded.bytes > 0 {
+            self.count_loss(|losses| &mut losses.no_space, discarded.lines.max(1));
             self.open_problem(NO_SPACE);
         }
-        usize::try_from(thrown.bytes).unwrap_or(usize::MAX)
+        usize::try_from(discarded.bytes).unwrap_or(usize::MAX)
     }
 
-    /// Finishes the current generation's output and attributes further output to `turn`.
-    fn switch_origin(&mut self, turn: OutputOrigin) {
+    /// Finishes the current generation's output and attributes further output to `origin`.
+    fn switch_origin(&mut self, origin: OutputOrigin) {
         self.finish_line();
         self.report_losses();
-        self.origin = turn;
+        self.origin = origin;
     }
 
     /// Processes bytes of one generation. `position` is the segment position after them.
     fn process_bytes(&mut self, mut bytes: Vec<u8>, position: u64) {
-        let added = position.saturating_sub(std::mem::replace(&mut self.position, position));
+        let added = position.saturating_sub(self.position);
+        self.position = position;
         match memchr::memrchr(b'\n', &bytes) {
             Some(last) => {
                 self.unfinished = bytes.split_off(last + 1);
@@ -447,12 +452,11 @@ impl LineSplitter {
             let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
             let rest = self.unfinished.split_off(pieces);
             let bytes = std::mem::replace(&mut self.unfinished, rest);
-            let held =
+            let is_too_long_to_keep =
                 matches!(self.long_line, Some(LongLine::Passed(passed)) if passed > MAX_UNFINISHED);
-            self.emit_rate_limited(
-                bytes,
-                if held { position - self.unfinished.len() as u64 } else { 0 },
-            );
+            let consumed =
+                if is_too_long_to_keep { position - self.unfinished.len() as u64 } else { 0 };
+            self.emit_rate_limited(bytes, consumed);
         }
         self.source.notify_waiters(self.origin.generation, &self.unfinished);
         let mut ring = self.source.ring.locked();
@@ -541,7 +545,7 @@ impl LineSplitter {
             let given = bucket.take(wanted, clock::now());
             if piece && given < wanted {
                 self.long_line = Some(LongLine::Dropped);
-                self.count_loss(|missed| &mut missed.rate_limited, 1);
+                self.count_loss(|losses| &mut losses.rate_limited, 1);
                 return self.emit_batch(Vec::new(), 0, 0, 1, 0);
             }
 
@@ -555,7 +559,7 @@ impl LineSplitter {
                 };
                 bytes.truncate(end);
                 dropped = (lines - given) as u64;
-                self.count_loss(|missed| &mut missed.rate_limited, dropped);
+                self.count_loss(|losses| &mut losses.rate_limited, dropped);
                 lines = given;
             }
         }
@@ -605,7 +609,6 @@ impl LineSplitter {
         self.seq = next_seq;
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
-        let (is_notice, is_stalled) = (false, false);
         Batch {
             source,
             bytes,
@@ -616,8 +619,8 @@ impl LineSplitter {
             at,
             origin,
             position,
-            is_notice,
-            is_stalled,
+            is_notice: false,
+            is_stalled: false,
         }
     }
 
@@ -628,9 +631,9 @@ impl LineSplitter {
         {
             let mut ring = self.source.ring.locked();
             ring.set_read_time(clock::boottime());
-            let worth = ring.fitting_tail(&batch.bytes);
-            let skipped = lines - memchr::memchr_iter(b'\n', worth).count() as u64;
-            split_lines(worth, seq + skipped, true, &mut |seq, text| {
+            let tail = ring.fitting_tail(&batch.bytes);
+            let skipped = lines - memchr::memchr_iter(b'\n', tail).count() as u64;
+            split_lines(tail, seq + skipped, true, &mut |seq, text| {
                 ring.push(seq, at, origin.generation, text)
             });
         }
@@ -664,7 +667,7 @@ impl LineSplitter {
 
         let lost = self.sinks.send_lines(batch);
         if lost > 0 {
-            self.count_loss(|missed| &mut missed.slow_sink, lost);
+            self.count_loss(|losses| &mut losses.slow_sink, lost);
             self.open_problem(SLOW_SINK);
         }
     }

@@ -186,11 +186,14 @@ impl LoggerThread {
             ready.extend(
                 events[..found].iter().map(EpollEvent::data).filter(|token| *token != WAKER_TOKEN),
             );
-            let rung = events[..found].iter().any(|event| event.data() == WAKER_TOKEN);
-            if rung && !self.handle_commands(&mut ready) {
+            let has_commands = events[..found].iter().any(|event| event.data() == WAKER_TOKEN);
+            if has_commands && !self.handle_commands(&mut ready) {
                 return;
             }
-            if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink()
+            if ready.is_empty()
+                && !has_commands
+                && !self.settling.is_empty()
+                && !self.is_waiting_for_sink()
             {
                 self.settle();
             }

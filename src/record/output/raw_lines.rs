@@ -69,8 +69,10 @@ impl RawLines {
     /// Returns the text that is held back of a pipe's incomplete line. The rest of the line follows
     /// as usual.
     pub(in crate::record) fn release(&mut self, token: u64) -> Vec<u8> {
-        let line = self.0.get_mut(&token).filter(|line| line.held.len() <= MAX_RELEASED);
-        line.map(|line| std::mem::take(&mut line.held)).unwrap_or_default()
+        match self.0.get_mut(&token) {
+            Some(line) if line.held.len() <= MAX_RELEASED => std::mem::take(&mut line.held),
+            _ => Vec::new(),
+        }
     }
 }
 

@@ -45,7 +45,7 @@ struct LineInfo {
 }
 
 impl Ring {
-    /// Creates an empty ring for `bound` bytes of text.
+    /// Creates an empty ring for `capacity` bytes of text.
     pub(in crate::record) fn new(capacity: usize) -> Ring {
         Ring { capacity, read_time: 0, contents: None }
     }

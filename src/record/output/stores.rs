@@ -108,8 +108,8 @@ impl Record {
         }
 
         for source in streams.by_path.values() {
-            if let Some(Sink::File(share, _)) = source.sinks.first() {
-                writers.entry(&share.log.path).or_default().insert(&source.path);
+            if let Some(Sink::File(handle, _)) = source.sinks.first() {
+                writers.entry(&handle.log.path).or_default().insert(&source.path);
             }
         }
 
@@ -120,7 +120,7 @@ impl Record {
             let mut store =
                 Store { path, stream, opened: source.opened, first_line, ..Store::default() };
             match source.sinks.first() {
-                Some(Sink::File(share, _)) => store.file = Some(share.describe()),
+                Some(Sink::File(handle, _)) => store.file = Some(handle.describe()),
                 Some(Sink::Journal) => store.journal_uid = Some(uid),
                 Some(Sink::Console(_)) => store.detached_log.clone_from(&detached_log),
                 Some(Sink::Raw(_)) | None => {}

@@ -89,7 +89,7 @@ impl Stream {
     /// Call this after the cgroup is empty and before the engine learns of the exit, so that `why`
     /// has the last lines.
     pub fn end(&self) {
-        self.mark(|turn| OutputOrigin { ended: true, ..turn });
+        self.mark(|origin| OutputOrigin { ended: true, ..origin });
     }
 
     /// Resolves when a line of this generation contains `text`.
@@ -120,7 +120,7 @@ impl Stream {
     /// Returns the log file and its `stamp` key, if the output goes to a file.
     pub(crate) fn file(&self) -> Option<(&Path, Stamp)> {
         match self.source.as_ref()?.sinks.first()? {
-            Sink::File(share, _) => Some((&share.log.path, share.stamp)),
+            Sink::File(handle, _) => Some((&handle.log.path, handle.stamp)),
             Sink::Journal | Sink::Console(_) | Sink::Raw(_) => None,
         }
     }
@@ -214,13 +214,13 @@ impl PipeReader {
     pub(in crate::record) fn new(pipe: LogPipe) -> PipeReader {
         // A child that an earlier daemon started keeps its generation.
         let [generation, incident] = pipe.last_writer();
-        let turn = OutputOrigin { generation, incident, ended: false };
+        let writer = OutputOrigin { generation, incident, ended: false };
         let began = pipe.writer_start().unwrap_or(i64::MIN);
         // Unread bytes in front of its output are from an earlier generation, whose number is not
         // stored.
         let (origin, marks) = match began {
-            1.. => (OutputOrigin::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
-            _ => (turn, VecDeque::new()),
+            1.. => (OutputOrigin::default(), VecDeque::from([(began.cast_unsigned(), writer)])),
+            _ => (writer, VecDeque::new()),
         };
         PipeReader {
             pipe,
@@ -321,7 +321,7 @@ impl PipeReader {
 
     /// Returns the origin of the bytes that are written now.
     pub(in crate::record) fn write_origin(&self) -> OutputOrigin {
-        self.marks.back().map_or(self.origin, |(_, turn)| *turn)
+        self.marks.back().map_or(self.origin, |(_, writer)| *writer)
     }
 
     /// Appends the next bytes to `buffer`.
@@ -330,11 +330,11 @@ impl PipeReader {
         let len = self.pipe.read(buffer)?;
         let position = self.pipe.position();
         let mut marks = Vec::new();
-        while let Some((place, turn)) =
-            self.marks.front().copied().filter(|(place, _)| *place <= position)
+        while let Some(&(place, writer)) = self.marks.front()
+            && place <= position
         {
-            marks.push(((place - start) as usize, turn));
-            self.origin = turn;
+            marks.push(((place - start) as usize, writer));
+            self.origin = writer;
             self.marks.pop_front();
         }
         Ok(Chunk { len, marks, position })
@@ -424,8 +424,8 @@ impl Source {
         let mut at = 0;
         while at < all.len() {
             let waiter = &all[at];
-            let here = waiter.generation == generation && has(&waiter.text);
-            if here || waiter.done.is_closed() {
+            let is_found = waiter.generation == generation && has(&waiter.text);
+            if is_found || waiter.done.is_closed() {
                 let _ = all.swap_remove(at).done.send(());
             } else {
                 at += 1;
@@ -437,7 +437,7 @@ impl Source {
     /// file.
     pub(in crate::record) fn may_write(&self) -> bool {
         self.sinks.iter().all(|sink| match sink {
-            Sink::File(share, _) => share.log.is_free_for(self.token),
+            Sink::File(handle, _) => handle.log.is_free_for(self.token),
             Sink::Journal | Sink::Console(_) | Sink::Raw(_) => true,
         })
     }
@@ -446,8 +446,8 @@ impl Source {
     /// for it.
     pub(in crate::record) fn set_line_open(&self, open: bool) {
         for sink in &self.sinks {
-            if let Sink::File(share, _) = sink {
-                share.log.set_line_open(self.token, open);
+            if let Sink::File(handle, _) = sink {
+                handle.log.set_line_open(self.token, open);
             }
         }
     }

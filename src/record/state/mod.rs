@@ -1,7 +1,7 @@
 //! The typed record of a child: what is wanted, what is actual, and why.
 //!
 //! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the
-//! row are rendered from the record (`text`), and are only for display. `older` alone reads them,
+//! row are rendered from the record (`text`), and are only for display. `compat` alone reads them,
 //! for daemons and files of earlier releases.
 //!
 //! `runtime/status/annotations.rs` derives the cause from the engine's facts, and

@@ -131,12 +131,13 @@ impl JobState {
     }
 
     fn reason(&self, state: State) -> Option<String> {
-        let is_idle = state == State::Done;
-
-        let dropped = self.missed.clone().or_else(|| self.skipped.clone());
-        dropped
-            .or_else(|| self.result())
-            .or_else(|| is_idle.then(|| self.lack_of_result().to_owned()))
+        if let Some(lost_runs) = self.missed.as_ref().or(self.skipped.as_ref()) {
+            return Some(lost_runs.clone());
+        }
+        match self.result() {
+            None if state == State::Done => Some(self.lack_of_result().to_owned()),
+            result => result,
+        }
     }
 }
 

@@ -74,7 +74,9 @@ fn read_timelines(
     let files = history_tail::open(places.history.as_deref()).ok()?;
     let mut unwritten: Vec<FactLine> = Vec::new();
     let collect = &mut |_: Mark, json: &[u8]| {
-        unwritten.extend(serde_json::from_slice(json).ok());
+        if let Ok(fact) = serde_json::from_slice(json) {
+            unwritten.push(fact);
+        }
         ControlFlow::Continue(())
     };
     let _ = history_tail::unwritten(&files, Some(&places.run), collect).ok()?;
@@ -146,8 +148,10 @@ fn advance(
         shifts = corrections(files, &[])?;
     }
 
-    let (mut builder, read) =
-        earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
+    let (mut builder, read) = match earlier {
+        Some(cache) => (Some(cache.builder), cache.read),
+        None => (None, Vec::new()),
+    };
     let mut shifts = shifts.into_iter().peekable();
     let mut by = 0;
     let mut is_complete = true;

@@ -92,7 +92,9 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bo
     for (child, (spans, flag)) in children.enumerate() {
         prevails.push(flag);
         steps.extend(spans.iter().map(|span| (span.from, child, Some(span))));
-        steps.extend(spans.last().map(|last| (last.until, child, None)));
+        if let Some(last) = spans.last() {
+            steps.push((last.until, child, None));
+        }
         places.push(None);
     }
     steps.stable_sort_by_key(|(at, ..)| *at);

@@ -54,8 +54,7 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
             && span.until.saturating_sub(span.from)
                 < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;
         if from < end && !is_negligible {
-            let covered = &mut worst[slot_at(from)..=slot_at(end - 1)];
-            for slot in covered.iter_mut() {
+            for slot in &mut worst[slot_at(from)..=slot_at(end - 1)] {
                 *slot = span.condition.max(*slot);
             }
         }

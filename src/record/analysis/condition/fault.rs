@@ -27,7 +27,7 @@ pub(crate) const CRITICAL_AFTER: Duration = Duration::from_secs(300);
 /// Outages that begin within this time of each other become problems, and become critical,
 /// together. Health checks are staggered, so they do not find a common cause at once.
 const TOGETHER: Duration = Duration::from_secs(15);
-/// A missed run is news of its own unless the next one is due within this time.
+/// A missed run is a problem of its own unless the next one is due within this time.
 const RUN_IS_RARE: Duration = Duration::from_secs(3600);
 
 /// Something that is wrong with one row, or with the host if the path is empty.
@@ -190,9 +190,10 @@ impl Forest<'_> {
         }
 
         for (at, node) in self.nodes.iter().enumerate() {
-            let dependency = awaited_dependency(&node.row)
-                .filter(|_| self.excuse(at) == Some(Excuse::Dependency));
-            if let Some(&dependency) = dependency.and_then(|path| self.by_path.get(&path)) {
+            if let Some(path) = awaited_dependency(&node.row)
+                && self.excuse(at) == Some(Excuse::Dependency)
+                && let Some(&dependency) = self.by_path.get(&path)
+            {
                 followers.entry(self.roots[dependency]).or_default().push(&node.row);
             }
         }
@@ -304,12 +305,11 @@ impl Forest<'_> {
         let is_finished =
             condition == Stopped && (has_finished(child) || child.kind == Kind::Supervisor);
         let down = if is_finished {
-            let waiting = followers
-                .iter()
-                .filter(|follower| {
-                    follower.state == State::Waiting || drained_for(follower).is_some()
-                })
-                .filter(|_| child.state == State::Stopped);
+            let waiting = followers.iter().filter(|follower| {
+                let is_waiting =
+                    follower.state == State::Waiting || drained_for(follower).is_some();
+                is_waiting && child.state == State::Stopped
+            });
             self.time_down(at).min(waiting.map(|follower| follower.age(self.now)).max())
         } else {
             self.time_down(at)

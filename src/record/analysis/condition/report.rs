@@ -356,9 +356,9 @@ impl Report {
         let mut part = Report::default();
         for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top))
         {
-            part.externals.extend(
-                self.externals.get(&row.path).map(|external| (row.path.clone(), external.clone())),
-            );
+            if let Some(external) = self.externals.get(&row.path) {
+                part.externals.insert(row.path.clone(), external.clone());
+            }
             part.push(row.clone(), verdict.clone());
         }
         part
@@ -371,8 +371,12 @@ impl Report {
             // These children stay down with or without a daemon, so their supervisors explain
             // nothing.
             let stays_down = row.state == State::Parked || row.is_stopped_by_operator();
-            let alone = stays_down.then(|| Report::of(vec![row.clone()], 0));
-            let root = alone.and_then(|alone| alone.conditions.get(row).root.clone());
+            let root = if stays_down {
+                let alone = Report::of(vec![row.clone()], 0);
+                alone.conditions.get(row).root.clone()
+            } else {
+                None
+            };
             self.conditions.0.insert(
                 row.path.clone(),
                 RowCondition { services, root, ..RowCondition::unknown() },

@@ -34,8 +34,10 @@ impl<'a> Roots<'a> {
         let root = by_path.get(&child.path).map(|&at| roots[at]);
 
         // A supervisor that stops for good explains its children, but it is still waiting for them.
-        let below =
-            |&at: &usize| nodes[at].active_child.filter(|_| nodes[at].row.state == State::Stopping);
+        let below = |&at: &usize| match nodes[at].row.state {
+            State::Stopping => nodes[at].active_child,
+            _ => None,
+        };
         std::iter::successors(root, below).last().map_or(child, |at| &nodes[at].row)
     }
 
@@ -105,7 +107,8 @@ impl Forest<'_> {
                 let stopped = above.stopped_child.filter(|&sibling| sibling < at);
                 self.blocking_sibling(at).or(node.active_before).or(above.active_child).or(stopped)
             }
-            (State::Stopping, _) => node.active_child.filter(|_| !stays_down(&at)),
+            (State::Stopping, _) if stays_down(&at) => None,
+            (State::Stopping, _) => node.active_child,
             (State::Starting, _) => node
                 .active_child
                 .or(node.waiting_child)
@@ -123,9 +126,10 @@ impl Forest<'_> {
         let is_impaired = row.state == State::Up && condition == Condition::Degraded;
         let is_left_down =
             row.state == State::Waiting || condition == Condition::Stopped || is_impaired;
-        if let Some(held) = self
-            .nearest_hold(at)
-            .filter(|_| is_left_down && !row.manual && !row.is_stopped_by_operator())
+        if let Some(held) = self.nearest_hold(at)
+            && is_left_down
+            && !row.manual
+            && !row.is_stopped_by_operator()
         {
             let operator = Some(Who { by: held.by.clone(), text: held.text.clone() });
             return own(Some(Cause::Held { operator }), true);
@@ -134,13 +138,15 @@ impl Forest<'_> {
             // A tree that shuts down may still have the cause of an earlier change.
             let is_current =
                 row.kind != Kind::Supervisor || row.manual || row.is_stopped_by_operator();
-            return own(row.cause().filter(|_| is_current).cloned(), true);
+            let cause = if is_current { row.cause().cloned() } else { None };
+            return own(cause, true);
         }
         if let Some((path, last)) = row.cause().and_then(Cause::culprit) {
             return RootCause { path: path.to_owned(), cause: Some(last.clone()), planned: false };
         }
-        if let Some(health) =
-            row.health.as_ref().filter(|_| row.state == State::Up && failing_checks(row).is_some())
+        if let Some(health) = &row.health
+            && row.state == State::Up
+            && failing_checks(row).is_some()
         {
             let detail = health.above_memory_mark().unwrap_or_else(|| health.why());
             return own(Some(Cause::Unhealthy { detail: Some(detail) }), false);
@@ -152,9 +158,7 @@ impl Forest<'_> {
 
         let has_failed = row.failing_since.is_some() || row.cause().is_some_and(Cause::is_failure);
         let is_orderly = condition == Condition::Starting && !has_failed;
-        own(
-            row.cause().cloned(),
-            is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned),
-        )
+        let is_planned = is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned);
+        own(row.cause().cloned(), is_planned)
     }
 }

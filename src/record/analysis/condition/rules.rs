@@ -261,7 +261,7 @@ impl<'a> Forest<'a> {
         };
 
         // The `limit` of a supervisor counts the restarts of its children, not its own.
-        let own = row.limit.filter(|_| row.kind != Kind::Supervisor);
+        let own = if row.kind == Kind::Supervisor { None } else { row.limit };
         let Some(limit) = own.or_else(|| self.nodes[(*parent)?].row.limit) else {
             return failing();
         };
@@ -278,17 +278,19 @@ impl<'a> Forest<'a> {
         };
         let is_repaired = was_started || row.is_repaired;
 
-        (limit.used >= many && row.restarts >= many && is_recent && !is_repaired)
-            .then(|| {
-                let period = span(Duration::from_secs(limit.period.into()));
-                let used = limit.used;
-                let allowed = limit.intensity;
-                let text = format!(
-                    "It restarts often ({used} restarts so far; the limit is {allowed} in {period})"
-                );
-                RowCondition::new(Degraded, sentence(&text, cause(row)))
-            })
-            .or_else(failing)
+        let restarts_often =
+            limit.used >= many && row.restarts >= many && is_recent && !is_repaired;
+        if !restarts_often {
+            return failing();
+        }
+
+        let period = span(Duration::from_secs(limit.period.into()));
+        let used = limit.used;
+        let allowed = limit.intensity;
+        let text = format!(
+            "It restarts often ({used} restarts so far; the limit is {allowed} in {period})"
+        );
+        Some(RowCondition::new(Degraded, sentence(&text, cause(row))))
     }
 
     /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it
@@ -303,9 +305,9 @@ impl<'a> Forest<'a> {
         for _ in 0..self.nodes.len() {
             let is_open =
                 last >= self.verdicts.len() && self.nodes[last].row.state == State::Waiting;
-            match self.blocking_sibling(last).filter(|_| is_open) {
-                Some(next) => last = next,
-                None => break,
+            match self.blocking_sibling(last) {
+                Some(next) if is_open => last = next,
+                _ => break,
             }
         }
         let condition = self.condition_of(last);
@@ -362,8 +364,12 @@ impl<'a> Forest<'a> {
             Some(Cause::WaitingFor { path }) => self.by_path.get(path).copied(),
             _ => {
                 let above = &self.nodes[node.parent?];
-                node.parked_before
-                    .filter(|_| above.row.order.is_none() && above.active_child.is_none())
+                let starts_in_list_order = above.row.order.is_none();
+                if starts_in_list_order && above.active_child.is_none() {
+                    node.parked_before
+                } else {
+                    None
+                }
             }
         }
     }
@@ -430,17 +436,14 @@ impl<'a> Forest<'a> {
 
         if row.kind == Kind::Supervisor {
             // Older daemons only note on the child that the restart limit was exceeded.
-            return match node
-                .exhausted_child
-                .filter(|_| compat::may_have_given_up(row))
-                .map(|child| &self.nodes[child].row)
+            if let Some(child) = node.exhausted_child
+                && compat::may_have_given_up(row)
             {
-                Some(child) => RowCondition::new(
-                    Failed,
-                    format!("It gave up: {}: {}.", child.path, reason(child)),
-                ),
-                None => RowCondition::new(Stopped, "It has shut down."),
-            };
+                let child = &self.nodes[child].row;
+                let text = format!("It gave up: {}: {}.", child.path, reason(child));
+                return RowCondition::new(Failed, text);
+            }
+            return RowCondition::new(Stopped, "It has shut down.");
         }
 
         match row.cause() {
@@ -655,10 +658,10 @@ pub(super) fn has_finished(row: &ChildState) -> bool {
 }
 
 fn missing_device(row: &ChildState) -> Option<RowCondition> {
-    let probe = row
-        .waits_for
-        .as_deref()
-        .filter(|_| matches!(row.cause(), Some(Cause::DeviceMissing { .. })))?;
+    let probe = row.waits_for.as_deref()?;
+    if !matches!(row.cause(), Some(Cause::DeviceMissing { .. })) {
+        return None;
+    }
     Some(RowCondition::new(Degraded, format!("It is waiting for the {probe}.")))
 }
 
@@ -679,9 +682,12 @@ fn failing_protection(row: &ChildState) -> Option<RowCondition> {
         ("It cannot be drained", &protection.drain_error),
     ];
 
-    errors
-        .into_iter()
-        .find_map(|(what, why)| Some(RowCondition::new(Degraded, sentence(what, why.as_ref()?))))
+    for (what, error) in errors {
+        if let Some(why) = error {
+            return Some(RowCondition::new(Degraded, sentence(what, why)));
+        }
+    }
+    None
 }
 
 pub(super) fn failing_checks(row: &Row) -> Option<RowCondition> {

@@ -175,10 +175,16 @@ impl Incidents {
     pub(crate) fn limited(mut self, count: usize) -> Incidents {
         let excess = self.incidents.len().saturating_sub(count);
         let closed = self.incidents.iter().filter(|incident| incident.ended.is_some()).count();
-        let mut to_drop = [excess.saturating_sub(closed), excess];
+        let mut open_to_drop = excess.saturating_sub(closed);
+        let mut closed_to_drop = excess;
         self.incidents.retain(|incident| {
-            let left = &mut to_drop[usize::from(incident.ended.is_some())];
-            std::mem::replace(left, left.saturating_sub(1)) == 0
+            let to_drop =
+                if incident.ended.is_some() { &mut closed_to_drop } else { &mut open_to_drop };
+            if *to_drop == 0 {
+                return true;
+            }
+            *to_drop -= 1;
+            false
         });
         Incidents { left_out: self.left_out + excess, ..self }
     }
@@ -238,7 +244,7 @@ pub(crate) async fn of_daemon(
 /// open.
 fn of_other_history(events: Vec<FactLine>, trees: &[String], query: &Query) -> Incidents {
     let last = events.last().map_or(0, |fact| fact.at);
-    let paths = if query.paths.is_empty() { trees } else { &query.paths }.to_vec();
+    let paths = if query.paths.is_empty() { trees.to_vec() } else { query.paths.clone() };
     let mut found = condense(events.into_iter(), None, &Query { paths, ..query.clone() }, last);
     for incident in found.incidents.iter_mut().filter(|incident| incident.ended.is_none()) {
         incident.ended = Some(last);

@@ -52,21 +52,21 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
     }
 
     if let Some(job) = &row.job {
-        let news = match (row.job_miss(), row.job_skip(), job.result()) {
+        let progress = match (row.job_miss(), row.job_skip(), job.result()) {
             (Some(miss), ..) => format!(", and it {miss}"),
             (_, Some(skip), _) => format!(", and it {skip}"),
             _ if row.state == State::Up => " and is running".to_owned(),
             (.., Some(run)) => format!(", and its {run}"),
             (.., None) => format!(" that {}", job.lack_of_result()),
         };
-        return Some(format!("is a scheduled job{news}"));
+        return Some(format!("is a scheduled job{progress}"));
     }
 
     if let Some(dependency) = row.protection.as_ref().and_then(|it| it.drained_for.as_ref()) {
         return Some(format!("is running, but stays drained until {dependency} is up again"));
     }
 
-    let Some(health) = row.health.as_ref().filter(|_| row.state == State::Up) else {
+    let (Some(health), State::Up) = (&row.health, row.state) else {
         return describe_blocker(known, row);
     };
     if let Some(reading) = health.above_memory_mark() {
@@ -234,7 +234,10 @@ fn describe_last_change(row: &ChildState) -> String {
 fn describe_command_below(chain: &Chain<'_>) -> Option<String> {
     let cause = chain.cause().filter(|cause| is_within(&cause.path, chain.path))?;
     let Meaning::Command(command) = cause.meaning() else { return None };
-    let done = command.participle().filter(|_| command != Command::Restart)?;
+    if command == Command::Restart {
+        return None;
+    }
+    let done = command.participle()?;
 
     let had_no_part = chain.own_events().next().is_none() && chain.restarted_children().is_empty();
     had_no_part.then(|| format!("{} was {done} {}", cause.path, cause.by_whom()))
@@ -370,7 +373,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     let limit = if is_over_limit { ", which exceeded its restart limit" } else { "" };
     let unresolved = chain.unresolved_start_failure();
 
-    let fate = match cause.meaning() {
+    let what_happened = match cause.meaning() {
         Meaning::Command(command) => {
             let by = cause.by_whom();
             let is_start = matches!(command, Command::Start | Command::Restart);
@@ -387,7 +390,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
             });
         }
         _ if chain.chaos.is_some() => Some("was killed by chaos".to_owned()),
-        _ => describe_fate(cause),
+        _ => describe_failure_or_exit(cause),
     };
 
     // What keeps the child down now matters more than what took it down first.
@@ -396,9 +399,10 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
             && (failed.generation == cause.generation
                 || failed.exit_status().is_some_and(|exit| cause.exit_status() == Some(exit)))
     };
-    if let Some(failed) = unresolved.filter(|failed| fate.is_none() || !is_same(failed)) {
-        let first = fate.map(|fate| format!("; before that, {} {fate}", subject(cause)));
-        let last = describe_fate(failed)?;
+    if let Some(failed) = unresolved.filter(|failed| what_happened.is_none() || !is_same(failed)) {
+        let first = what_happened
+            .map(|what_happened| format!("; before that, {} {what_happened}", subject(cause)));
+        let last = describe_failure_or_exit(failed)?;
         return Some(format!(
             "because {} {last}{limit}{}",
             subject(failed),
@@ -406,8 +410,8 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         ));
     }
 
-    match fate {
-        Some(fate) => Some(format!("because {} {fate}{limit}", subject(cause))),
+    match what_happened {
+        Some(what_happened) => Some(format!("because {} {what_happened}{limit}", subject(cause))),
         None if !itself
             && matches!(cause.event_kind(), EventKind::Starting | EventKind::Started) =>
         {
@@ -418,7 +422,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 }
 
 /// Describes a failure or an exit, such as `was killed` or `exited with code 1`.
-fn describe_fate(event: &FactLine) -> Option<String> {
+fn describe_failure_or_exit(event: &FactLine) -> Option<String> {
     Some(match (event.meaning(), event.exit().and_then(|end| end.error)) {
         _ if event.has_kind(EventKind::StartFailed) => {
             format!("could not be started: {}", event.outcome())

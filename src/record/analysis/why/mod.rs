@@ -261,7 +261,8 @@ impl<'a> Chain<'a> {
             let is_part = |fact: &&FactLine| touched(fact) || fact.incident == failure.incident;
             let events =
                 run.iter().filter(|fact| fact.seq >= failure.seq).filter(is_part).collect();
-            let (operator, chaos) = (operator_action(run, failure), injected_fault(run, failure));
+            let operator = operator_action(run, failure);
+            let chaos = injected_fault(run, failure);
             return Chain { path, events, operator, chaos, ..Chain::default() };
         }
 
@@ -423,8 +424,9 @@ impl<'a> Chain<'a> {
         let with = self.events[at].path.as_str();
         let later =
             self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
-        let goes = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
-        let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
+        let restarts_too = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
+        let mut names: Vec<&str> =
+            later.filter(restarts_too).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
         names.stable_sort_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
@@ -533,14 +535,15 @@ fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a Fact
         own().rfind(|fact| fact.seq < blame.seq && fact.is_unrequested_end())?.generation;
     let failure = own().find(|fact| fact.generation == generation && fact.is_unrequested_end())?;
 
-    let is_news = |fact: &FactLine| match fact.meaning() {
+    let is_change = |fact: &FactLine| match fact.meaning() {
         Meaning::Command(_) | Meaning::Changed(_) | Meaning::WithSibling => true,
         Meaning::Failure(_) | Meaning::NormalExit | Meaning::StopRequest { .. } => {
             fact.generation != generation
         }
         _ => false,
     };
-    (!own().any(|fact| fact.seq > blame.seq && is_news(fact))).then_some(failure)
+    let has_changed_since = own().any(|fact| fact.seq > blame.seq && is_change(fact));
+    if has_changed_since { None } else { Some(failure) }
 }
 
 /// Returns whether the event is an exit that woodward has not asked for.
@@ -607,14 +610,16 @@ fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a Fact
 /// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is
 /// one.
 fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
-    let killed = is_own_exit(cause) && was_killed(cause);
-    let done = |fact: &&FactLine| {
+    if !is_own_exit(cause) || !was_killed(cause) {
+        return None;
+    }
+    let is_its_kill = |fact: &&FactLine| {
         fact.is_injected_kill()
             && fact.path == cause.path
             && fact.generation == cause.generation
             && fact.at <= cause.at
     };
-    run.iter().rfind(done).filter(|_| killed)
+    run.iter().rfind(is_its_kill)
 }
 
 /// Returns the end of the lease for which a failover group was stopped, if `cause` is that stop.

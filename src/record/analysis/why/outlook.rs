@@ -124,7 +124,9 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
                 "it is started again in {left}, even if its dependency stays down"
             ));
         }
-        if let Some(dependency) = row.dependency_to_start().filter(|_| path == row.path) {
+        if let Some(dependency) = row.dependency_to_start()
+            && path == row.path
+        {
             let command = format!("when that may run again, use woodward start {dependency}");
             return Some(format!("it starts by itself once {dependency} is up; {command}"));
         }
@@ -139,9 +141,11 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
             "if it is meant to exit regularly, set `limit.min_uptime` and run woodward apply; otherwise {repair}"
         );
     }
-    Some(match forecast(known).filter(|_| row.job.is_some()) {
-        Some(schedule) => format!("{schedule}; to repeat the failed run, {repair}"),
-        None => repair,
+    Some(match forecast(known) {
+        Some(schedule) if row.job.is_some() => {
+            format!("{schedule}; to repeat the failed run, {repair}")
+        }
+        _ => repair,
     })
 }
 
@@ -149,7 +153,10 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
 /// supervisor.
 fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
     let has_failed = |row: &ChildState| known.conditions.get(row).condition == Condition::Failed;
-    let root = known.root_cause().filter(|_| has_failed(row))?;
+    let root = known.root_cause()?;
+    if !has_failed(row) {
+        return None;
+    }
 
     // Supervisors precede their children, so the first match is the highest.
     let highest =
@@ -182,15 +189,15 @@ fn forecast(known: &Present<'_>) -> Option<String> {
 
     // Use the row's own restart budget if it has one, and otherwise its supervisor's. A
     // supervisor's budget counts the crashes of its children.
-    let account = match row.limit {
+    let budget_owner = match row.limit {
         Some(_) => row,
         None => known.row(parent(known.path)?)?,
     };
-    let limit = account.limit?;
+    let limit = budget_owner.limit?;
 
     let period = span(Duration::from_secs(limit.period.into()));
     let Limit { used, intensity, .. } = limit;
-    Some(format!("{} has used {used} of its {intensity} restarts in {period}", account.path))
+    Some(format!("{} has used {used} of its {intensity} restarts in {period}", budget_owner.path))
 }
 
 /// Returns the time until the current backoff, parking period or readiness timeout ends.

@@ -120,9 +120,9 @@ impl TimelineBuilder {
             }
         };
 
-        if let Some(track) = self.tracks.get_mut(path).filter(|track| {
-            track.condition == Condition::Up || track.impairment == Some(Impairment::Suspended)
-        }) {
+        if let Some(track) = self.tracks.get_mut(path)
+            && (track.condition == Condition::Up || track.impairment == Some(Impairment::Suspended))
+        {
             track.impairment = Some(impairment);
             track.set(since, condition, cause);
         }
@@ -139,8 +139,8 @@ impl TimelineBuilder {
             _ => (Condition::Down, new_cause(dependency, Impairment::Unhealthy.describe())),
         };
 
-        if let Some(track) =
-            self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Up)
+        if let Some(track) = self.tracks.get_mut(&fact.path)
+            && track.condition == Condition::Up
         {
             track.impairment = Some(Impairment::Suspended);
             track.set(self.at, condition, cause);
@@ -149,8 +149,8 @@ impl TimelineBuilder {
     }
 
     fn restore(&mut self, path: &str, impairment: Impairment, until: u64) {
-        if let Some(track) =
-            self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment))
+        if let Some(track) = self.tracks.get_mut(path)
+            && track.impairment == Some(impairment)
         {
             track.impairment = None;
             track.is_following = false;
@@ -174,7 +174,9 @@ impl TimelineBuilder {
 
         for (path, track) in self.tracks.iter_mut().filter(|(path, _)| is_within(path, top)) {
             let is_held = || self.held.keys().any(|held| is_within(path, held));
-            if let Some(impairment) = track.impairment.filter(|_| !is_held()) {
+            if let Some(impairment) = track.impairment
+                && !is_held()
+            {
                 track.set(self.at, Condition::Down, new_cause(path, impairment.describe()));
             }
         }

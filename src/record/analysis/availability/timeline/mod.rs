@@ -359,10 +359,10 @@ impl TimelineBuilder {
     fn on_change(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
         let path = fact.path.as_str();
         let origin = self.origin(fact, meaning);
-        let fresh = self.ensure_track(fact);
+        let is_first_mention = self.ensure_track(fact);
 
         match meaning {
-            Meaning::Starting => self.on_starting(fact, &origin, fresh),
+            Meaning::Starting => self.on_starting(fact, &origin, is_first_mention),
             Meaning::Adopted => self.on_adopted(fact),
             Meaning::Ready => {
                 self.mark_up(path, false);
@@ -480,7 +480,7 @@ impl TimelineBuilder {
         true
     }
 
-    fn on_starting(&mut self, fact: &FactLine, origin: &Origin, fresh: bool) {
+    fn on_starting(&mut self, fact: &FactLine, origin: &Origin, is_first_mention: bool) {
         let at = self.at;
         let gap = self.gap;
         if !fact.path.contains('/') {
@@ -495,7 +495,7 @@ impl TimelineBuilder {
         track.is_following = false;
 
         // If it had survived the gap, it would have been adopted instead of started.
-        let died_in = gap.filter(|_| fresh);
+        let died_in = if is_first_mention { gap } else { None };
         track.generation = fact.generation;
         match (track.condition, died_in) {
             (Condition::Up, _) if track.done => {}
@@ -576,8 +576,13 @@ impl TimelineBuilder {
         };
         // A manually stopped instance ceases to exist, as does a child that was removed from the
         // tree.
-        let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
-        let condition = if made || track.is_removed { Condition::Absent } else { origin.condition };
+        let is_stopped_instance =
+            leaf(path).contains('#') && origin.condition == Condition::Planned;
+        let condition = if is_stopped_instance || track.is_removed {
+            Condition::Absent
+        } else {
+            origin.condition
+        };
         self.set(path, condition, origin.cause.clone());
         self.follow(path);
     }
@@ -713,10 +718,11 @@ impl TimelineBuilder {
 
 /// Returns the equal cause from `known`, to which a new one is added.
 fn shared(known: &mut HashSet<Arc<Cause>>, cause: Arc<Cause>) -> Arc<Cause> {
-    known.get(&cause).cloned().unwrap_or_else(|| {
-        known.insert(cause.clone());
-        cause
-    })
+    if let Some(equal) = known.get(&cause) {
+        return equal.clone();
+    }
+    known.insert(cause.clone());
+    cause
 }
 
 fn new_cause(path: &str, text: &str) -> Arc<Cause> {

@@ -85,7 +85,8 @@ fn condition_of(child: &LastRow, rows: &HashMap<&str, &LastRow>) -> (Condition, 
     let has_finished = child.row.state == State::Stopped
         && child.wanted == Wanted::Completed
         && child.row.kind != Kind::Oneshot;
-    if matches!(child.row.state, State::Up | State::Done) && !has_failed_run || has_finished {
+    let is_working = matches!(child.row.state, State::Up | State::Done) && !has_failed_run;
+    if is_working || has_finished {
         return (Condition::Up, new_cause("", ""));
     }
 
@@ -168,8 +169,8 @@ impl TimelineBuilder {
             }
         }
 
-        let listed: HashSet<&String> = stored.0.iter().map(|child| &child.path).collect();
-        self.order.retain(|path| !listed.contains(path));
+        let stored_paths: HashSet<&String> = stored.0.iter().map(|child| &child.path).collect();
+        self.order.retain(|path| !stored_paths.contains(path));
         self.order.splice(..0, stored.0.iter().map(|child| child.path.clone()));
     }
 }

@@ -147,7 +147,9 @@ impl TimelineBuilder {
         for path in self.followers.get(root).into_iter().flatten().map(String::as_str).chain([root])
         {
             let Some(track) = self.tracks.get_mut(path) else { continue };
-            if track.generation == 0 && path != root || track.is_presumed_down && !track.mentioned {
+            let is_unstarted_follower = track.generation == 0 && path != root;
+            let is_only_presumed_down = track.is_presumed_down && !track.mentioned;
+            if is_unstarted_follower || is_only_presumed_down {
                 track.set(self.at, Condition::Absent, self.no_cause.clone());
             }
         }

@@ -111,12 +111,12 @@ impl Builder {
 
         let key = (kind, subject.to_owned());
         let repeats = |draft: &Draft| {
-            draft.down > 0
-                || kind == EventKind::JobMissed && draft.incident.kind == origin
-                || draft.incident.cause == fact.text
-                    && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
+            let is_further_miss = kind == EventKind::JobMissed && draft.incident.kind == origin;
+            let is_recent = fact.at.saturating_sub(draft.changed) <= QUIET_TIME;
+            draft.down > 0 || is_further_miss || (draft.incident.cause == fact.text && is_recent)
         };
-        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number]))
+        if let Some(&number) = self.host.get(&key)
+            && repeats(&self.drafts[number])
         {
             self.drafts[number].changed = fact.at;
             return;

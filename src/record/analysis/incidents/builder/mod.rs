@@ -209,7 +209,7 @@ impl Builder {
     fn on_command(&mut self, fact: &FactLine, command: Command) {
         match command {
             Command::Exec | Command::Input | Command::Silence => {
-                drop(self.note_action(fact, command))
+                self.note_action(fact, command);
             }
             Command::Release if fact.marks().by.is_none() => {}
             _ => self.command(fact, command),
@@ -323,8 +323,10 @@ impl Builder {
     /// Counts the normal exit that precedes a restart decision as a failure, since the service is
     /// meant to keep running.
     fn count_normal_exit(&mut self, decision: &FactLine) {
-        let exit = self.normal_exits.remove(&decision.path);
-        if let Some(exit) = exit.filter(|exit| exit.incident == decision.incident) {
+        // An exit from another incident is forgotten too.
+        if let Some(exit) = self.normal_exits.remove(&decision.path)
+            && exit.incident == decision.incident
+        {
             self.failure(&exit, Failure::Exit);
         }
     }
@@ -380,20 +382,21 @@ impl Builder {
             incident.planned = is_planned && (incident.planned || incident.failures == 1);
 
             // The first failure need not be the one that keeps the service down.
-            let is_news = if incident.path == fact.path {
+            let is_escalation = if incident.path == fact.path {
                 let summary = failure.summarize(fact);
-                draft.last_summary.replace(summary.clone()).is_some_and(|last| last != summary)
+                let previous = draft.last_summary.replace(summary.clone());
+                previous.is_some_and(|previous| previous != summary)
             } else {
                 draft.affected.insert(fact.path.clone());
                 true
             };
-            if is_news {
-                let news = Escalation {
+            if is_escalation {
+                let escalation = Escalation {
                     at: fact.at,
                     path: fact.path.clone(),
                     text: failure.describe(fact),
                 };
-                push_limited(&mut incident.escalations, news, MAX_ESCALATIONS);
+                push_limited(&mut incident.escalations, escalation, MAX_ESCALATIONS);
                 draft.is_parking = false;
             }
         }
@@ -416,7 +419,8 @@ impl Builder {
         let delay = if fact.marks().down_dependency.is_some() { CHECK_DELAY } else { BLAME_DELAY };
         let is_this_failure = |&from: &usize| {
             let Draft { incident, changed, .. } = &self.drafts[from];
-            (incident.kind, &incident.path) == (Kind::Failure, &fact.path)
+            incident.kind == Kind::Failure
+                && incident.path == fact.path
                 && fact.at.saturating_sub(*changed) <= delay
         };
         let from = self.last_failure.get(&fact.path).map(|last| last.1).filter(is_this_failure);
@@ -430,7 +434,8 @@ impl Builder {
         let Some(from) = from else { return };
 
         let draft = &mut self.drafts[from];
-        self.by_number.extend([(fact.incident, into), (draft.last_number.0, into)]);
+        self.by_number.insert(fact.incident, into);
+        self.by_number.insert(draft.last_number.0, into);
         // If the failure has continued an older incident of the service, that incident stays.
         draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= delay;
         draft.incident.failures = draft.incident.failures.saturating_sub(1);
@@ -444,8 +449,10 @@ impl Builder {
                 self.release(&path, fact.at, Outcome::Recovered);
                 self.take_down(&path, fact.at, into);
             }
-            if let Some(last) = self.last_failure.get_mut(&path).filter(|last| last.1 == from) {
-                last.1 = into;
+            if let Some((_, number)) = self.last_failure.get_mut(&path)
+                && *number == from
+            {
+                *number = into;
             }
         }
     }
@@ -523,16 +530,22 @@ impl Builder {
         // A stop or restart of a supervisor also interrupts services that are not part of any
         // incident yet.
         let reaches_further = interrupts && !self.down.contains_key(&fact.path);
-        let number = open.filter(|_| !reaches_further).unwrap_or_else(|| {
+        let number = if let Some(open) = open
+            && !reaches_further
+        {
+            open
+        } else {
             let cause = match (command.participle(), &action) {
                 (None, _) => fact.text.clone(),
                 (Some(done), Some(_)) => format!("{done} {}", fact.by_whom()),
                 (Some(done), None) => format!("{done} on request"),
             };
             let number = self.begin(fact, Kind::Operator, cause);
-            self.drafts[number].incident.actions.extend(action);
+            if let Some(action) = action {
+                self.drafts[number].incident.actions.push(action);
+            }
             number
-        });
+        };
 
         if interrupts && fact.incident != 0 {
             self.by_number.insert(fact.incident, number);
@@ -549,7 +562,9 @@ impl Builder {
             Event::Applied { cause: Some(RevisionCause::Rollback), .. } => ("rollback", false),
             event => ("apply", !matches!(event, Event::Applied { pending: true, .. })),
         };
-        self.drafts[number].incident.actions.extend(action(fact, name));
+        if let Some(action) = action(fact, name) {
+            self.drafts[number].incident.actions.push(action);
+        }
         self.drafts[number].is_plain_apply = is_plain_apply;
         self.last_apply.insert(fact.path.clone(), number);
     }
@@ -557,9 +572,10 @@ impl Builder {
     fn changed_by_apply(&mut self, fact: &FactLine, change: ByApply) {
         // A one-shot with `apply_first` runs before its apply is recorded, and has no incident
         // number.
-        let Some(&number) =
-            self.last_apply.get(ChildPath::new(&fact.path).tree()).filter(|_| fact.incident != 0)
-        else {
+        if fact.incident == 0 {
+            return;
+        }
+        let Some(&number) = self.last_apply.get(ChildPath::new(&fact.path).tree()) else {
             return;
         };
         self.by_number.insert(fact.incident, number);
@@ -611,7 +627,8 @@ impl Builder {
             });
 
             let may_lag = rows.get(path.as_str()).is_some_and(|row| row.state != State::Stopped);
-            if !(is_down || may_lag && now.saturating_sub(draft.changed) < VIEW_LAG) {
+            let is_in_doubt = may_lag && now.saturating_sub(draft.changed) < VIEW_LAG;
+            if !is_down && !is_in_doubt {
                 self.release(&path, draft.changed, Outcome::NotRestarted);
             }
         }
@@ -649,7 +666,7 @@ impl Builder {
             .drafts
             .iter()
             .filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
-        let listed: HashSet<(u64, String)> = failures
+        let listed_with_failure: HashSet<(u64, String)> = failures
             .flat_map(|draft| &draft.incident.actions)
             .map(|action| (action.at, action.path.clone()))
             .collect();
@@ -660,9 +677,10 @@ impl Builder {
             let is_idle_apply =
                 draft.is_plain_apply && draft.affected.is_empty() && incident.actions.is_empty();
             let is_repeated = incident.kind == Kind::Operator
-                && (draft.down, draft.changed) == (0, incident.began)
+                && draft.down == 0
+                && draft.changed == incident.began
                 && draft.affected.is_empty()
-                && listed.contains(&(incident.began, incident.path.clone()));
+                && listed_with_failure.contains(&(incident.began, incident.path.clone()));
 
             !is_idle_apply
                 && !is_repeated

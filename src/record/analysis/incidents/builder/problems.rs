@@ -193,7 +193,9 @@ impl Builder {
                 .actions
                 .iter()
                 .any(|it| it.at >= *last_failed && it.action != Command::Silence.name());
-            *down == 1 && (incident.failures == 1 || incident.failures > 1 && has_command)
+            let is_only_problem_left = *down == 1;
+            is_only_problem_left
+                && (incident.failures == 1 || (incident.failures > 1 && has_command))
         };
 
         let paths: Vec<String> = range_within(&self.problems, tree)
@@ -216,10 +218,10 @@ impl Builder {
 
     /// Corrects the problems from the daemon's list. The event of an old problem is outside the
     /// time range.
-    pub(in super::super) fn compare_with_problems(&mut self, listed: &[OpenProblem], now: u64) {
+    pub(in super::super) fn compare_with_problems(&mut self, current: &[OpenProblem], now: u64) {
         // Only a crash loop has to stay away for a while before it counts as over.
         let open = || {
-            listed
+            current
                 .iter()
                 .filter(|problem| !problem.recovering || problem.kind == ProblemKind::CrashLoop)
         };
