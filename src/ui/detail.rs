@@ -33,7 +33,7 @@ pub fn format_detail(
     shown: &Shown,
     status: Option<Status<'_>>,
     subtree: &str,
-    looks: RenderContext,
+    context: RenderContext,
 ) -> String {
     let Some(Status { row, verdict }) = status else {
         return format!(
@@ -43,16 +43,16 @@ pub fn format_detail(
     };
 
     let mut out = if subtree.is_empty() {
-        format_heading(Status { row, verdict }, looks)
+        format_heading(Status { row, verdict }, context)
     } else {
         format!("{subtree}\n")
     };
-    let style = looks.style;
+    let style = context.style;
     let mut key = |name: &str, value: &str| {
         // A long name moves its value to the right.
         let column = VALUE_COLUMN.max(name.len() + 3);
         for (at, line) in
-            wrap(&style.for_locale(value), looks.columns - 1 - column).iter().enumerate()
+            wrap(&style.for_locale(value), context.columns - 1 - column).iter().enumerate()
         {
             let name = if at == 0 { name } else { "" };
             out.push_str(&format!("  {name:<width$}{line}\n", width = column - 2));
@@ -71,7 +71,7 @@ pub fn format_detail(
     if let Some(schedule) = row.schedule() {
         key("schedule", schedule);
         if let Some(due) = row.next.as_deref().and_then(format::from_rfc3339) {
-            key("next run", &format::stamp(due, (looks.zone)(due)));
+            key("next run", &format::stamp(due, (context.zone)(due)));
         }
     }
 
@@ -85,7 +85,7 @@ pub fn format_detail(
         key(name, value);
     }
     if let Some(health) = &row.health {
-        key("health", &health.now().words((looks.zone)(looks.now)));
+        key("health", &health.now().words((context.zone)(context.now)));
     }
     if let Some(memory) = shown.memory {
         let of = if memory.group { "whole cgroup" } else { "all processes (PSS)" };
@@ -97,19 +97,19 @@ pub fn format_detail(
 
     if row.kind != Kind::Supervisor {
         key("restarts", &row.restarts.to_string());
-        out.push_str(&format_runs(&shown.runs, looks));
+        out.push_str(&format_runs(&shown.runs, context));
     }
-    out.push_str(&format_log_lines(row, &shown.lines, looks));
+    out.push_str(&format_log_lines(row, &shown.lines, context));
     out
 }
 
 /// Formats the heading, such as
 /// `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
-fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
+fn format_heading(status: Status<'_>, context: RenderContext) -> String {
     let row = status.row;
-    let since = format::from_rfc3339(&row.since).unwrap_or(looks.now);
-    let time = compact(looks.now.saturating_sub(since));
-    let reason = page::reason(row, looks.now, (looks.zone)(looks.now));
+    let since = format::from_rfc3339(&row.since).unwrap_or(context.now);
+    let time = compact(context.now.saturating_sub(since));
+    let reason = page::reason(row, context.now, (context.zone)(context.now));
     let text = match row.state {
         State::Up | State::Done if row.schedule().is_some() => reason,
         State::Up => append_reason(format!("up for {time}"), &reason),
@@ -120,11 +120,11 @@ fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
             format!("{reason}; for {time}")
         }
     };
-    let (mark, colour) = page::styled_mark(status, looks.style);
-    let text = looks.style.for_locale(&format!("{}: {text}", row.path));
+    let (mark, colour) = page::styled_mark(status, context.style);
+    let text = context.style.for_locale(&format!("{}: {text}", row.path));
     let mut out = String::new();
-    for (at, line) in wrap(&text, looks.columns - 3).iter().enumerate() {
-        let front = if at == 0 { looks.style.paint(colour, mark) } else { " ".to_owned() };
+    for (at, line) in wrap(&text, context.columns - 3).iter().enumerate() {
+        let front = if at == 0 { context.style.paint(colour, mark) } else { " ".to_owned() };
         out.push_str(&format!("{front} {line}\n"));
     }
     out.push('\n');
@@ -145,23 +145,24 @@ fn format_size(bytes: u64) -> String {
 }
 
 /// Formats the last runs, each with its start time, duration and exit status.
-fn format_runs(runs: &[Run], looks: RenderContext) -> String {
+fn format_runs(runs: &[Run], context: RenderContext) -> String {
     if runs.is_empty() {
         return String::new();
     }
     let mut out = "\nlast runs:\n".to_owned();
     for run in runs {
-        let zone = (looks.zone)(run.started);
+        let zone = (context.zone)(run.started);
         let day = format::day(run.started, zone);
         let started = format::clock(run.started, zone);
-        let time = compact(run.ended.unwrap_or(looks.now).saturating_sub(run.started));
+        let time = compact(run.ended.unwrap_or(context.now).saturating_sub(run.started));
         let how = match (&run.how, run.ended) {
             (Some(how), _) => how.as_str(),
             (None, Some(_)) => "exited",
             (None, None) => "running",
         };
-        for (at, line) in
-            wrap(&looks.style.for_locale(how), (looks.columns - 1 - 33).max(16)).iter().enumerate()
+        for (at, line) in wrap(&context.style.for_locale(how), (context.columns - 1 - 33).max(16))
+            .iter()
+            .enumerate()
         {
             match at {
                 0 => out.push_str(&format!("  {day} {started}  {time:>8}  {line}\n")),
@@ -174,13 +175,13 @@ fn format_runs(runs: &[Run], looks: RenderContext) -> String {
 
 /// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the
 /// child.
-fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
+fn format_log_lines(row: &Row, lines: &[Line], context: RenderContext) -> String {
     if lines.is_empty() {
         return String::new();
     }
     let mut out = format!("\nlast lines (woodward logs {}):\n", row.path);
     for line in lines {
-        let clock = format::line_clock(line.at, (looks.zone)(line.at));
+        let clock = format::line_clock(line.at, (context.zone)(line.at));
         let front =
             if line.path == row.path { String::new() } else { format!("{}: ", leaf(&line.path)) };
         out.push_str(&format!("  {clock} {front}{}\n", format::printable(&line.text)));
@@ -269,7 +270,7 @@ mod tests {
 
     #[test]
     fn the_details_show_state_settings_runs_and_output() {
-        let looks =
+        let context =
             RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
         let row = &crate::record::state::compat::read(shown.rows[0].clone());
@@ -277,7 +278,7 @@ mod tests {
             Condition::Starting,
             "It is starting.",
         );
-        insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"
+        insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", context), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 
       condition   starting: it is starting

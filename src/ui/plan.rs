@@ -63,7 +63,7 @@ enum Group {
 /// Formats the plan of a whole tree.
 pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     let child_width = id_column_width(&plan.tree.root, 0).clamp(20, 30);
-    let mut drawing = PlanFormatter {
+    let mut formatter = PlanFormatter {
         plan,
         style,
         child_width,
@@ -74,38 +74,38 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
         left_out: BTreeMap::new(),
     };
     for left in &plan.left_out {
-        drawing
+        formatter
             .left_out
             .entry(ChildPath::new(&left.path).parent().unwrap_or_default())
             .or_default()
             .push(left);
     }
 
-    drawing.write_heading(variables);
-    drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
-    drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
-    drawing.write_schedules();
-    drawing.write_restart_limits();
-    drawing.write_uncounted();
-    drawing.write_optional_order();
-    drawing.write_shared_failures();
-    drawing.write_consoles();
-    drawing.write_before_kill();
+    formatter.write_heading(variables);
+    formatter.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
+    formatter.write_children(&plan.tree.root, &plan.tree.id, 0);
+    formatter.write_schedules();
+    formatter.write_restart_limits();
+    formatter.write_uncounted();
+    formatter.write_optional_order();
+    formatter.write_shared_failures();
+    formatter.write_consoles();
+    formatter.write_before_kill();
 
-    drawing.write_each("if unhealthy", |worker| worker.probing().describe_action());
-    drawing.write_each("CORBA calls", |worker| {
+    formatter.write_each("if unhealthy", |worker| worker.probing().describe_action());
+    formatter.write_each("CORBA calls", |worker| {
         worker
             .probing()
             .health_operation
             .clone()
             .or_else(|| worker.probing().ready_operation.clone())
     });
-    drawing.write_each("scheduling", |worker| worker.identity.describe_scheduling());
-    drawing.write_each("planned stops wait while busy", |worker| {
+    formatter.write_each("scheduling", |worker| worker.identity.describe_scheduling());
+    formatter.write_each("planned stops wait while busy", |worker| {
         Some(format!("up to {}", format::span(worker.busy.as_ref()?.max)))
     });
-    drawing.write_stop_time();
-    drawing.text
+    formatter.write_stop_time();
+    formatter.text
 }
 
 /// Returns the width of the longest ID, including its indentation.
@@ -224,8 +224,8 @@ impl PlanFormatter<'_> {
                     let within = ready_timeout_label(child);
                     let effect = describe_crash_effect(supervisor, &group, at, path);
                     self.write_row([&wave, &child.id, &ready, &within, &effect], depth);
-                    if let Some(patience) =
-                        patience::of(supervisor, child).filter(|_| !child.is_job())
+                    if let Some(patience) = patience::of(supervisor, child)
+                        && !child.is_job()
                     {
                         self.by_crash_tolerance.entry(patience).or_default().push(child_path);
                     }

@@ -82,7 +82,7 @@ pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> 
         text.push('\n');
     }
 
-    Some(text).filter(|text| !text.is_empty())
+    if text.is_empty() { None } else { Some(text) }
 }
 
 fn entry(problem: &OpenProblem, layout: Layout) -> String {
@@ -100,7 +100,9 @@ fn entry(problem: &OpenProblem, layout: Layout) -> String {
     for line in &problem.last_lines {
         lines.push(layout.paragraph("      > ", line));
     }
-    lines.extend(escalation(problem).map(|way| layout.paragraph("    escalation: ", &way)));
+    if let Some(levels) = escalation(problem) {
+        lines.push(layout.paragraph("    escalation: ", &levels));
+    }
     if let Some(paths) = name_first(&problem.also_down(), MAX_AFFECTED) {
         lines.push(layout.paragraph("    also down: ", &paths));
     }

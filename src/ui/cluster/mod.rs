@@ -15,6 +15,8 @@ use crate::util::values::durations::{compact, tenths};
 const SECOND_COLUMN_START: usize = 18;
 const THIRD_COLUMN_END: usize = 45;
 const LAST_COLUMN_START: usize = 48;
+/// The indentation of the lines below the row of a group.
+const DETAIL_INDENT: &str = "    ";
 
 /// Renders the status page. Every line ends with a newline and fits in 80 columns.
 pub fn page(report: &ClusterReport, style: Style) -> String {
@@ -58,46 +60,50 @@ fn header(report: &ClusterReport, style: Style) -> String {
     let all = status.groups.iter().filter(|part| !is_retired(status, part)).count();
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
 
-    let dead = status.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
+    let has_dead_node =
+        status.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
     let is_at_risk =
         |part| report.survival(part).is_some_and(|(it, _)| it.verdict == Answer::No && !it.planned);
-    let (word, colour) = match () {
-        () if status.engine.is_some() && status.term.is_none() => ("no quorum", Colour::BoldRed),
-        () if status.term.is_none() => {
-            (no_lease_reason(status).unwrap_or("this node has no lease"), Colour::BoldRed)
-        }
-        () if status.pause.is_some() => ("paused", Colour::Cyan),
-        () if status.maintenance.is_some() => ("maintenance", Colour::Cyan),
-        () if up < all || status.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
-        () if dead => ("running with nodes down", Colour::Yellow),
-        () if status.groups.iter().any(is_at_risk) => ("running without failover", Colour::Yellow),
-        () => ("running", Colour::Green),
+    let (state, colour) = if status.engine.is_some() && status.term.is_none() {
+        ("no quorum", Colour::BoldRed)
+    } else if status.term.is_none() {
+        (no_lease_reason(status).unwrap_or("this node has no lease"), Colour::BoldRed)
+    } else if status.pause.is_some() {
+        ("paused", Colour::Cyan)
+    } else if status.maintenance.is_some() {
+        ("maintenance", Colour::Cyan)
+    } else if up < all || status.groups.iter().any(is_unwell) {
+        ("degraded", Colour::Yellow)
+    } else if has_dead_node {
+        ("running with nodes down", Colour::Yellow)
+    } else if status.groups.iter().any(is_at_risk) {
+        ("running without failover", Colour::Yellow)
+    } else {
+        ("running", Colour::Green)
     };
 
     let mut out = format!(
         "cluster {} on {}: {}, {count}\n",
         status.cluster,
         status.node,
-        style.paint(colour, word)
+        style.paint(colour, state)
     );
-    let mut say = |text: &str| {
-        for line in &wrap(text, WIDTH) {
-            out.push_str(&format!("{line}\n"));
-        }
-    };
-    if let Some(word) = &status.maintenance {
+
+    if let Some(request) = &status.maintenance {
         let nothing = "automatic starts, moves and takeovers are suspended";
-        say(&match status.pause {
+        let text = match status.pause {
             Some(left) => format!(
                 "failover paused by {} ({} left): services keep running even if etcd is unreachable, and {nothing}",
-                requester(word),
+                requester(request),
                 compact(left)
             ),
-            None => format!("maintenance by {}: {nothing}", requester(word)),
-        });
+            None => format!("maintenance by {}: {nothing}", requester(request)),
+        };
+        push_wrapped(&mut out, "", &text);
     }
     if !status.differ.is_empty() {
-        say(&format!("settings differ between nodes: {}", status.differ.join(", ")));
+        let text = format!("settings differ between nodes: {}", status.differ.join(", "));
+        push_wrapped(&mut out, "", &text);
     }
 
     match status.term {
@@ -109,12 +115,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
             tenths(term.left),
             term.number
         )),
-        None => {
-            let text = format!("lease: none; {}", remedy(status));
-            for line in &wrap(&text, WIDTH) {
-                out.push_str(&format!("{line}\n"));
-            }
-        }
+        None => push_wrapped(&mut out, "", &format!("lease: none; {}", remedy(status))),
     }
     out.push('\n');
     out
@@ -123,13 +124,13 @@ fn header(report: &ClusterReport, style: Style) -> String {
 /// Returns why this node can run no group and what has to happen first. Returns `None` if the node
 /// has a lease or is about to get one, or if the cluster is paused.
 pub(crate) fn outage(status: &ClusterStatus) -> Option<(&'static str, String)> {
-    match () {
-        () if status.term.is_some() || status.pause.is_some() => None,
-        () if status.engine.is_some() => {
-            Some(("no quorum", "see crm_mon -A for details".to_owned()))
-        }
-        () => Some((no_lease_reason(status)?, remedy(status))),
+    if status.term.is_some() || status.pause.is_some() {
+        return None;
     }
+    if status.engine.is_some() {
+        return Some(("no quorum", "see crm_mon -A for details".to_owned()));
+    }
+    Some((no_lease_reason(status)?, remedy(status)))
 }
 
 /// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
@@ -190,10 +191,10 @@ fn remedy(status: &ClusterStatus) -> String {
 /// Renders a warning for each fence agent that failed its last check.
 fn faulty_agents(status: &ClusterStatus, style: Style) -> String {
     let mut out = String::new();
-    for look in &status.agents {
-        let Some(fault) = &look.fault else { continue };
+    for check in &status.agents {
+        let Some(fault) = &check.fault else { continue };
         let text =
-            format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
+            format!("fence agent {} failed its check for {}: {fault}", check.agent, check.node);
         for (n, line) in wrap(&text, WIDTH - 2).iter().enumerate() {
             let front = if n == 0 {
                 format!("{} ", style.paint(Colour::BoldRed, "!"))
@@ -229,7 +230,7 @@ fn node_line(status: &ClusterStatus, node: &Node, style: Style) -> String {
         Seen::Absent => ("-", Colour::Dim, "absent".to_owned()),
     };
 
-    let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
+    let drained = node.drained.as_ref().map(|request| format!("drained by {}", requester(request)));
     let beat = match (own, node.silent) {
         (true, _) if node.state == Seen::Alive => "here".to_owned(),
         _ if status.engine.is_some() => String::new(),
@@ -237,12 +238,12 @@ fn node_line(status: &ClusterStatus, node: &Node, style: Style) -> String {
         _ => "-".to_owned(),
     };
 
-    let mut has = vec![node.groups.join(", ")];
-    if node.groups.is_empty() {
-        has = vec!["none".to_owned()];
+    let mut groups =
+        if node.groups.is_empty() { "none".to_owned() } else { node.groups.join(", ") };
+    if let Some(drained) = drained {
+        groups += &format!("; {drained}");
     }
-    has.extend(drained);
-    row(style.paint(colour, mark), [&node.name, &state, &beat, &has.join("; ")])
+    row(style.paint(colour, mark), [&node.name, &state, &beat, &groups])
 }
 
 fn member_line(member: &status::Member, style: Style) -> String {
@@ -269,7 +270,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     let status = &report.status;
     let verdict = report.verdict(part);
     // The reason of a group without a node says already that it is stopped.
-    let phase = part.phase.as_deref().filter(|_| part.node.is_some());
+    let phase = if part.node.is_some() { part.phase.as_deref() } else { None };
     let trouble = why_not_running(status, part);
     let mark = match verdict.condition {
         Condition::Healthy => dot(style),
@@ -284,7 +285,9 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         Some("active") | None => {}
         Some(phase) => why.push(phase.to_owned()),
     }
-    why.extend(trouble);
+    if let Some(trouble) = trouble {
+        why.push(trouble);
+    }
     why.push(if is_retired(status, part) {
         "no node has its tree file".to_owned()
     } else {
@@ -320,42 +323,42 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     if status.is_up(part) && verdict.condition != Condition::Healthy {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
-        for line in &wrap(&text, WIDTH - 4) {
-            out.push_str(&format!("    {line}\n"));
-        }
+        push_wrapped(&mut out, DETAIL_INDENT, &text);
     }
 
     if let Some((survival, host)) = report.survival(part) {
-        let lines = [format!("it {}", without_causes(&survival.describe(host), part))]
-            .into_iter()
-            .chain(survival.advice.clone());
-        for line in lines.flat_map(|text| wrap(&text, WIDTH - 4)) {
-            out.push_str(&format!("    {line}\n"));
+        let text = format!("it {}", without_causes(&survival.describe(host), part));
+        push_wrapped(&mut out, DETAIL_INDENT, &text);
+        if let Some(advice) = &survival.advice {
+            push_wrapped(&mut out, DETAIL_INDENT, advice);
         }
     }
 
-    let failsafe = match report.failsafe(part) {
-        Some(Failsafe::Ready) => Some("failsafe mode is ready".to_owned()),
+    match report.failsafe(part) {
+        Some(Failsafe::Ready) => push_wrapped(&mut out, DETAIL_INDENT, "failsafe mode is ready"),
         Some(Failsafe::Unavailable { reason }) => {
-            Some(format!("failsafe mode is unavailable: {reason}"))
+            let text = format!("failsafe mode is unavailable: {reason}");
+            push_wrapped(&mut out, DETAIL_INDENT, &text);
         }
-        Some(Failsafe::Active) | None => None,
-    };
-    for line in failsafe.iter().flat_map(|text| wrap(text, WIDTH - 4)) {
-        out.push_str(&format!("    {line}\n"));
+        Some(Failsafe::Active) | None => {}
     }
     if !part.differ.is_empty() {
         let text =
             format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
-        for line in &wrap(&text, WIDTH - 4) {
-            out.push_str(&format!("    {line}\n"));
-        }
+        push_wrapped(&mut out, DETAIL_INDENT, &text);
     }
 
-    for line in avoided_nodes(part).iter().flat_map(|text| wrap(text, WIDTH - 4)) {
-        out.push_str(&format!("    {line}\n"));
+    for text in avoided_nodes(part) {
+        push_wrapped(&mut out, DETAIL_INDENT, &text);
     }
     out
+}
+
+/// Appends `text`, wrapped to the width of the page, with `indent` before each line.
+fn push_wrapped(out: &mut String, indent: &str, text: &str) {
+    for line in wrap(text, WIDTH - indent.len()) {
+        out.push_str(&format!("{indent}{line}\n"));
+    }
 }
 
 /// Describes the nodes on which a group has given up, with one sentence for each cause.
@@ -451,10 +454,10 @@ fn footer(status: &ClusterStatus) -> String {
 }
 
 /// Formats who made a request and why, like `ana: "mirror is being moved"`.
-fn requester(word: &Word) -> String {
-    match &word.text {
-        Some(text) => format!("{}: \"{text}\"", word.by),
-        None => word.by.clone(),
+fn requester(request: &Word) -> String {
+    match &request.text {
+        Some(text) => format!("{}: \"{text}\"", request.by),
+        None => request.by.clone(),
     }
 }
 

@@ -133,8 +133,12 @@ pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> Stri
     match (verdict.condition, row.state) {
         (Condition::Degraded, State::Up) if is_service => {
             let mut parts = vec![labelled()];
-            parts.extend(row.held.as_ref().map(|held| held_by(held, zone)));
-            parts.extend(row.is_outdated.then(|| "restart pending".to_owned()));
+            if let Some(held) = &row.held {
+                parts.push(held_by(held, zone));
+            }
+            if row.is_outdated {
+                parts.push("restart pending".to_owned());
+            }
             parts.join("; ")
         }
         (Condition::Failed | Condition::Stopped, State::Waiting) => labelled(),
@@ -217,8 +221,12 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     let mut parts: Vec<String> = Vec::new();
     match row.state {
         State::Up | State::Done if row.schedule().is_some() => {
-            parts.extend((row.state == State::Up).then(|| "running".to_owned()));
-            parts.extend(row.reason.clone());
+            if row.state == State::Up {
+                parts.push("running".to_owned());
+            }
+            if let Some(reason) = &row.reason {
+                parts.push(reason.clone());
+            }
             match left() {
                 Some(0) => parts.push("next run is due".to_owned()),
                 Some(left) => parts.push(format!("next run in {}", remaining(left))),
@@ -270,9 +278,8 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             parts.push("manual start only".to_owned())
         }
         State::Done if row.waits_for.is_some() => {
-            parts.extend(
-                row.waits_for.iter().map(|path| format!("runs again after {}", leaf(path))),
-            );
+            let path = row.waits_for.as_deref().unwrap_or_default();
+            parts.push(format!("runs again after {}", leaf(path)));
         }
         State::Up | State::Done | State::Stopped if !reason.is_empty() => {
             parts.push(reason.to_owned())
@@ -284,7 +291,10 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
         let at = if row.state == State::Up { 0 } else { parts.len() };
         parts.insert(at, held_by(held, zone));
     }
-    if let Some(limit) = row.limit.filter(|limit| limit.used > 0 && row.state != State::Parked) {
+    if let Some(limit) = row.limit
+        && limit.used > 0
+        && row.state != State::Parked
+    {
         let period = span(std::time::Duration::from_secs(limit.period.into()));
         parts.push(format!("{} of {} restarts in {period}", limit.used, limit.intensity));
     }
@@ -406,17 +416,18 @@ impl Page<'_> {
 
     /// Counts the services, of which those that a problem lists as doing no work are not up.
     fn working_count(&self, rows: &[ChildState]) -> Count {
-        let outages = self.problems.iter().filter(|problem| !problem.recovering);
-        let down: HashSet<&String> = outages
-            .flat_map(|problem| {
-                let is_down = problem.severity == Severity::Critical
-                    || matches!(
-                        problem.kind,
-                        ProblemKind::Down | ProblemKind::Sick | ProblemKind::BusyOverdue
-                    );
-                problem.affected.iter().chain(is_down.then_some(&problem.path))
-            })
-            .collect();
+        let mut down: HashSet<&String> = HashSet::new();
+        for problem in self.problems.iter().filter(|problem| !problem.recovering) {
+            down.extend(&problem.affected);
+            let is_down = problem.severity == Severity::Critical
+                || matches!(
+                    problem.kind,
+                    ProblemKind::Down | ProblemKind::Sick | ProblemKind::BusyOverdue
+                );
+            if is_down {
+                down.insert(&problem.path);
+            }
+        }
 
         let count = |row: &ChildState| {
             let is_only_large = row
@@ -455,13 +466,12 @@ impl Page<'_> {
         let left = head(word);
         let shown = head(&self.style.paint(colour(condition), word));
 
-        let since = format::from_rfc3339(&top.since)
-            .filter(|_| top.state == State::Up && self.leftover_processes.is_none());
-        let right = match since {
-            Some(since) => {
+        let is_running = top.state == State::Up && self.leftover_processes.is_none();
+        let right = match format::from_rfc3339(&top.since) {
+            Some(since) if is_running => {
                 format!("up {}, {}", compact(self.now.saturating_sub(since)), self.daemon)
             }
-            None => self.daemon.to_owned(),
+            _ => self.daemon.to_owned(),
         };
         let used = width(&left) + width(&right);
         let gap = (self.columns.min(WIDTH) - 1).saturating_sub(used).max(2);
@@ -536,7 +546,7 @@ impl Page<'_> {
     fn add_child_rows(&self, rows: &[ChildState], depth: usize, entries: &mut Vec<TableRow>) {
         let subtrees = subtrees(&rows[1..]);
 
-        let crowd =
+        let is_large_group =
             subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
         let quiet = |subtree: &[ChildState]| {
             subtree.iter().all(|row| {
@@ -545,7 +555,7 @@ impl Page<'_> {
                     && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
             })
         };
-        if crowd && subtrees.iter().any(|subtree| quiet(subtree)) {
+        if is_large_group && subtrees.iter().any(|subtree| quiet(subtree)) {
             entries.push(TableRow {
                 depth,
                 mark: ("●", "*", Colour::Green),
@@ -560,7 +570,7 @@ impl Page<'_> {
         }
 
         for subtree in subtrees {
-            if crowd && quiet(subtree) {
+            if is_large_group && quiet(subtree) {
                 continue;
             }
             entries.push(self.table_row(&subtree[0], depth));
@@ -576,7 +586,7 @@ impl Page<'_> {
         let mut reason = part_in_escalation(status, self.now).unwrap_or_else(|| {
             explain(Status { row: &as_listed(row), ..status }, self.now, self.zone)
         });
-        let mut strategy = row.strategy.clone().filter(|_| supervisor);
+        let mut strategy = if supervisor { row.strategy.clone() } else { None };
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) =
             strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end())
@@ -701,12 +711,12 @@ impl Page<'_> {
             return Some(format!("{why}\n"));
         }
 
-        let speaking = self
+        let with_output = self
             .rows
             .iter()
             .find(|row| row.pid.is_some() && needs_attention(row))
             .or(Some(worst).filter(|row| row.kind != Kind::Supervisor));
-        let Some(row) = speaking else { return Some(format!("{why}\n")) };
+        let Some(row) = with_output else { return Some(format!("{why}\n")) };
         let lines = format!("logs: woodward logs -n 20 {}", name(row));
         let gap = if width(&why) + width(&lines) + 4 < self.columns { "    " } else { "\n" };
         Some(format!("{why}{gap}{lines}\n"))

@@ -137,13 +137,12 @@ impl ProgressPrinter {
             }
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
-                let own_start = self.children.get_mut(path).and_then(|child| {
-                    let is_up = problem.is_none()
-                        && row
-                            .as_ref()
-                            .is_some_and(|row| matches!(row.state, State::Up | State::Done));
-                    child.withheld.take_if(|_| is_up)
-                });
+                let is_up = problem.is_none()
+                    && row.as_ref().is_some_and(|row| matches!(row.state, State::Up | State::Done));
+                let own_start = match self.children.get_mut(path) {
+                    Some(child) if is_up => child.withheld.take(),
+                    _ => None,
+                };
                 let mut out = self.flush();
                 if problem.is_none() && self.wait {
                     out += &self.changes_without_events(path);
@@ -177,12 +176,14 @@ impl ProgressPrinter {
             );
         }
         let failed = self.outcomes.into_iter().flatten().map(Failure::from);
-        failed
-            .reduce(|first, next| Failure {
-                message: first.message + "\n" + &next.message,
-                ..first
-            })
-            .map_or(Ok(()), Err)
+        let merged = failed.reduce(|first, next| Failure {
+            message: first.message + "\n" + &next.message,
+            ..first
+        });
+        match merged {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     /// Returns `path` relative to the parent of the requested path.
@@ -292,7 +293,8 @@ impl ProgressPrinter {
             EventKind::Done if child.operation.is_none() && self.verb == "apply" => None,
             EventKind::Done if is_requested && self.verb == "start" && child.withheld.is_none() => {
                 let after = child.end(fact.at);
-                let (description, summary) = (format!("done{after}"), format!("finished{after}"));
+                let description = format!("done{after}");
+                let summary = format!("finished{after}");
                 child.withheld = Some(Withheld::Start { description, summary });
                 None
             }
@@ -433,7 +435,8 @@ impl Progress {
             return self.end(at);
         };
         self.operation = Some((operation, since));
-        self.end(at) + if began.saturating_sub(since) >= LONG_GAP { " of downtime" } else { "" }
+        let suffix = if began.saturating_sub(since) >= LONG_GAP { " of downtime" } else { "" };
+        self.end(at) + suffix
     }
 
     /// Ends the operation and returns ` after <duration>`, or an empty string if none was in

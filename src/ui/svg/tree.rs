@@ -213,7 +213,9 @@ impl Layout {
             self.nodes[index].lane = lane;
         }
 
-        if let Some(column) = self.columns.get_mut(depth).filter(|_| !lanes.is_empty()) {
+        if let Some(column) = self.columns.get_mut(depth)
+            && !lanes.is_empty()
+        {
             column.lanes = column.lanes.max(lanes.len() + 1);
         }
         in_order
@@ -223,7 +225,7 @@ impl Layout {
 /// Returns a text such as `rest_for_one · 5 in 10m`.
 fn describe_supervisor(supervisor: &Supervisor) -> String {
     let by_dependencies =
-        (supervisor.strategy, supervisor.order) == (Strategy::RestForOne, Order::Dependencies);
+        supervisor.strategy == Strategy::RestForOne && supervisor.order == Order::Dependencies;
     let order = if by_dependencies { " by after" } else { "" };
     let limit = describe_limit(supervisor.intensity, supervisor.period, supervisor.exhausted);
     format!("{}{order} · {limit}", supervisor.strategy.name())
@@ -254,7 +256,7 @@ fn describe_service(child: &Child, is_template: bool) -> String {
         (child.significant, "significant"),
         (worker.manual && !worker.job, "manual start"),
     ];
-    let limit = worker.limit.as_ref().filter(|_| !worker.is_external());
+    let limit = if worker.is_external() { None } else { worker.limit.as_ref() };
     let limit = limit.map(|limit| match limit.min_uptime {
         Some(_) => format!("up to {} failed starts", limit.intensity),
         None => describe_limit(limit.intensity, limit.period, limit.exhausted),

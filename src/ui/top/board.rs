@@ -86,8 +86,10 @@ pub struct Action {
 pub enum Mode {
     /// Keys move the selection and choose commands.
     Browsing,
-    /// Keys are typed into a search (`false`) or a filter (`true`).
-    Typing(bool),
+    /// Keys are typed into a search.
+    Searching,
+    /// Keys are typed into a filter.
+    Filtering,
     /// The action is waiting for confirmation with `y`.
     Confirming(Action),
     /// A multi-line text is shown, scrolled to this line.
@@ -149,10 +151,10 @@ impl Board {
         self.mode == Mode::Quit
     }
 
-    /// Replaces the children with the result of a poll. If `away` has the error of a daemon that
-    /// did not respond, the missing trees are kept with an unknown condition.
-    pub fn update(&mut self, mut found: Vec<ChildRow>, away: Option<String>) {
-        if away.is_some() {
+    /// Replaces the children with the result of a poll. If `daemon_error` has the error of a daemon
+    /// that did not respond, the missing trees are kept with an unknown condition.
+    pub fn update(&mut self, mut found: Vec<ChildRow>, daemon_error: Option<String>) {
+        if daemon_error.is_some() {
             let tree = |child: &ChildRow| ChildPath::new(&child.row.path).tree().to_owned();
             let answered: BTreeSet<_> = found.iter().map(tree).collect();
             found.extend(
@@ -163,7 +165,7 @@ impl Board {
             );
         }
         self.children = found;
-        self.daemon_error = away;
+        self.daemon_error = daemon_error;
     }
 
     /// Shows the result of an action. Several lines are shown in place of the table.
@@ -176,9 +178,10 @@ impl Board {
 
     /// Returns the path whose output the log pane shows, if the pane is open.
     pub fn followed_path(&self) -> Option<String> {
-        self.shows_output
-            .then(|| Some(self.visible_children().get(self.selected_index())?.row.path.clone()))
-            .flatten()
+        if !self.shows_output {
+            return None;
+        }
+        Some(self.visible_children().get(self.selected_index())?.row.path.clone())
     }
 
     /// Returns the start, stop or restart that awaits confirmation.
@@ -269,7 +272,7 @@ impl Board {
     fn press(&mut self, key: KeyCode) -> Option<Action> {
         match self.mode.clone() {
             Mode::Browsing => return self.handle_browsing_key(key),
-            Mode::Typing(filters) => self.handle_typing_key(key, filters),
+            Mode::Searching | Mode::Filtering => self.handle_typing_key(key),
             Mode::Confirming(action) => {
                 self.mode = Mode::Browsing;
                 self.message.clear();
@@ -312,7 +315,7 @@ impl Board {
 
         let path = self.selected.clone();
         let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
-        let asked = match key {
+        let next_mode = match key {
             KeyCode::Esc if self.problems_only || !self.filter.is_empty() => {
                 self.problems_only = false;
                 self.filter = String::new();
@@ -331,8 +334,8 @@ impl Board {
                 Some(Mode::Reading(0))
             }
             KeyCode::Char('q') | KeyCode::F(10) | KeyCode::Esc => Some(Mode::Quit),
-            KeyCode::Char('/') | KeyCode::F(3) => Some(Mode::Typing(false)),
-            KeyCode::Char('\\') | KeyCode::F(4) => Some(Mode::Typing(true)),
+            KeyCode::Char('/') | KeyCode::F(3) => Some(Mode::Searching),
+            KeyCode::Char('\\') | KeyCode::F(4) => Some(Mode::Filtering),
             KeyCode::Char('s') => ask("start"),
             KeyCode::Char('x') | KeyCode::F(9) => ask("stop"),
             KeyCode::Char('r') => ask("restart"),
@@ -366,19 +369,25 @@ impl Board {
                 path.filter(|path| self.children.iter().any(|c| parent(&c.row.path) == Some(path)))
         {
             let was_folded = self.folded.remove(&path);
-            if key == KeyCode::Left || key != KeyCode::Right && !was_folded {
+            let folds = match key {
+                KeyCode::Left => true,
+                KeyCode::Right => false,
+                _ => !was_folded,
+            };
+            if folds {
                 self.folded.insert(path);
             }
         }
 
-        if let Some(mode) = asked {
+        if let Some(mode) = next_mode {
             self.typed.clear();
             self.mode = mode;
         }
         None
     }
 
-    fn handle_typing_key(&mut self, key: KeyCode, filters: bool) {
+    fn handle_typing_key(&mut self, key: KeyCode) {
+        let filters = self.mode == Mode::Filtering;
         match key {
             KeyCode::Char(letter) => self.typed.push(letter),
             KeyCode::Backspace => {
@@ -399,7 +408,9 @@ impl Board {
                 .iter()
                 .find(|child| child.row.path.contains(&self.typed))
                 .map(|c| c.row.path.clone());
-            self.selected = found.or(self.selected.take());
+            if found.is_some() {
+                self.selected = found;
+            }
         }
     }
 }

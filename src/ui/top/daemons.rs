@@ -141,7 +141,7 @@ impl<'p> DaemonPoller<'p> {
 
         // Hide the children of a daemon that has exited, but keep those of one that is only
         // unresponsive.
-        let there = daemons()
+        let present = daemons()
             .filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
         let shown = |daemon: &DaemonState| -> Vec<ChildRow> {
             let children = daemon.children.iter().cloned();
@@ -151,13 +151,13 @@ impl<'p> DaemonPoller<'p> {
                 children.collect()
             }
         };
-        let mut found: Vec<ChildRow> = there.flat_map(shown).collect();
+        let mut found: Vec<ChildRow> = present.flat_map(shown).collect();
 
-        let mut away = problems().find(is_silent).map(|problem| problem.error.clone());
-        if found.is_empty() && away.is_none() {
-            away = problems().next().map(|problem| problem.error.clone());
+        let mut daemon_error = problems().find(is_silent).map(|problem| problem.error.clone());
+        if found.is_empty() && daemon_error.is_none() {
+            daemon_error = problems().next().map(|problem| problem.error.clone());
             if sockets.is_empty() {
-                away = self.locator.client().err().map(|problem| problem.error);
+                daemon_error = self.locator.client().err().map(|problem| problem.error);
             }
         }
 
@@ -165,7 +165,7 @@ impl<'p> DaemonPoller<'p> {
             found.iter().map(|child| (&*child.row.path, child.row.generation)).collect();
         self.cpu_samples.retain(|(path, generation), _| known.contains(&(&**path, *generation)));
         found.extend(self.failed_trees(&found));
-        (found, away)
+        (found, daemon_error)
     }
 
     /// Returns the rows of the trees that gave up. The history is only read again when a tree comes
@@ -192,8 +192,8 @@ async fn query_daemon(socket: PathBuf) -> PollResult {
     let usage = routes::usage().call(&socket).await.unwrap_or_default();
     let sampled = clock::now().0 * 1000;
 
-    let listed = routes::problems().call(&socket).await;
-    let problems = listed.unwrap_or_else(|_| ProblemList::derive(&rows, clock::wall()));
+    let response = routes::problems().call(&socket).await;
+    let problems = response.unwrap_or_else(|_| ProblemList::derive(&rows, clock::wall()));
     Ok(((rows, usage, sampled), problems))
 }
 
@@ -247,8 +247,8 @@ mod tests {
         let mut daemons = DaemonPoller::new(&place).unwrap();
         let mut seen = HashSet::new();
         while seen.len() < 3 {
-            let (found, away) = daemons.poll();
-            assert_eq!(away, None, "the other one was waited for");
+            let (found, daemon_error) = daemons.poll();
+            assert_eq!(daemon_error, None, "the other one was waited for");
             seen.extend(found.into_iter().map(|child| child.row.path.clone()));
         }
     }

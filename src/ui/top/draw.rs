@@ -118,7 +118,7 @@ fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
             style::wrap(&printable(text), usize::from(area.width).saturating_sub(2).max(1))
         };
         let mut details = wrap(&problem.cause);
-        details.extend(problems::escalation(problem).iter().flat_map(|way| wrap(way)));
+        details.extend(problems::escalation(problem).iter().flat_map(|levels| wrap(levels)));
         let output: Vec<String> =
             problem.last_lines.iter().flat_map(|text| wrap(&format!("> {text}"))).collect();
         let room = (1 + spare).saturating_sub(details.len());
@@ -308,8 +308,8 @@ fn shorten(label: &str, width: usize, marks: style::Style) -> String {
 
 fn bottom_lines(board: &Board, width: usize) -> Vec<Line<'static>> {
     let line = match (&board.mode, board.message.first()) {
-        (Mode::Typing(false), _) => Line::from(format!("search: {}", board.typed)),
-        (Mode::Typing(true), _) => Line::from(format!("filter: {}", board.typed)),
+        (Mode::Searching, _) => Line::from(format!("search: {}", board.typed)),
+        (Mode::Filtering, _) => Line::from(format!("filter: {}", board.typed)),
         (Mode::Confirming(action), _) => {
             let consequences =
                 board.consequences.as_deref().unwrap_or("asking the daemon what else would stop");

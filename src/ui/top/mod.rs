@@ -71,16 +71,16 @@ enum Update {
 }
 
 pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
-    let place = DaemonLocator { socket: target.socket(), host: target::host() };
+    let locator = DaemonLocator { socket: target.socket(), host: target::host() };
     // Fail before taking over the terminal if there is no daemon, so that the error stays readable.
-    place.client()?;
+    locator.client()?;
     let mut terminal = ratatui::try_init().map_err(|error| {
         Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
             .hint("woodward status --watch")
     })?;
     exit_when_terminal_closes();
     let mut board = Board::new(Style::for_stdout().unicode);
-    let outcome = run_event_loop(&Arc::new(place), &mut board, &mut terminal);
+    let outcome = run_event_loop(&Arc::new(locator), &mut board, &mut terminal);
     ratatui::restore();
     outcome.map(|()| Code::Done)
 }
@@ -107,7 +107,7 @@ fn exit_when_terminal_closes() {
 }
 
 fn run_event_loop(
-    place: &Arc<DaemonLocator>,
+    locator: &Arc<DaemonLocator>,
     board: &mut Board,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> Result<(), Failure> {
@@ -115,23 +115,23 @@ fn run_event_loop(
         Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
     };
 
-    let (news, receiver) = channel();
-    let (look_now, wanted) = channel();
+    let (updates, receiver) = channel();
+    let (poll_now, wanted) = channel();
     std::thread::spawn({
-        let news = news.clone();
-        move || while news.send(Update::Terminal(event::read())).is_ok() {}
+        let updates = updates.clone();
+        move || while updates.send(Update::Terminal(event::read())).is_ok() {}
     });
     std::thread::spawn({
-        let place = place.clone();
-        let news = news.clone();
-        move || poll_daemons(&place, &news, &wanted)
+        let locator = locator.clone();
+        let updates = updates.clone();
+        move || poll_daemons(&locator, &updates, &wanted)
     });
 
     let (follow, followed) = channel();
     std::thread::spawn({
-        let place = place.clone();
-        let news = news.clone();
-        move || poll_output(&place, &news, &followed)
+        let locator = locator.clone();
+        let updates = updates.clone();
+        move || poll_output(&locator, &updates, &followed)
     });
 
     let mut outcomes = VecDeque::new();
@@ -145,11 +145,11 @@ fn run_event_loop(
         if confirming.as_ref() != board.pending_interruption() {
             confirming = board.pending_interruption().cloned();
             if let Some(action) = confirming.clone() {
-                let place = place.clone();
-                let news = news.clone();
+                let locator = locator.clone();
+                let updates = updates.clone();
                 std::thread::spawn(move || {
-                    let text = requests::consequences(&place, &action);
-                    let _ = news.send(Update::Consequences(action, text));
+                    let text = requests::consequences(&locator, &action);
+                    let _ = updates.send(Update::Consequences(action, text));
                 });
             }
         }
@@ -172,20 +172,17 @@ fn run_event_loop(
                         "{} {}: waiting for the daemon",
                         action.command, action.path
                     )]);
-                    let place = place.clone();
-                    let news = news.clone();
-                    let look_now = look_now.clone();
-                    let unicode = board.unicode;
-                    std::thread::spawn(move || {
-                        // The receivers are gone once the user has quit.
-                        let _ =
-                            news.send(Update::Outcome(requests::perform(&place, &action, unicode)));
-                        let _ = look_now.send(());
-                    });
+                    spawn_action(
+                        locator.clone(),
+                        action,
+                        board.unicode,
+                        updates.clone(),
+                        poll_now.clone(),
+                    );
                 }
             }
-            Ok(Update::Children(children, problems, away)) => {
-                board.update(children, away);
+            Ok(Update::Children(children, problems, daemon_error)) => {
+                board.update(children, daemon_error);
                 board.problems = problems;
             }
             Ok(Update::Outcome(outcome)) => outcomes.push_back(outcome),
@@ -201,15 +198,33 @@ fn run_event_loop(
     Ok(())
 }
 
+/// Performs an action on a thread of its own, and then has the daemons polled at once.
+fn spawn_action(
+    locator: Arc<DaemonLocator>,
+    action: Action,
+    unicode: bool,
+    updates: Sender<Update>,
+    poll_now: Sender<()>,
+) {
+    std::thread::spawn(move || {
+        // The receivers are gone once the user has quit.
+        let _ = updates.send(Update::Outcome(requests::perform(&locator, &action, unicode)));
+        let _ = poll_now.send(());
+    });
+}
+
 /// Polls the daemons at every refresh interval, and immediately when `wanted` receives a message.
-fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<()>) {
-    let mut daemons = match DaemonPoller::new(place) {
+fn poll_daemons(locator: &DaemonLocator, updates: &Sender<Update>, wanted: &Receiver<()>) {
+    let mut daemons = match DaemonPoller::new(locator) {
         Ok(daemons) => daemons,
-        Err(error) => return drop(news.send(Update::Terminal(Err(error)))),
+        Err(error) => {
+            let _ = updates.send(Update::Terminal(Err(error)));
+            return;
+        }
     };
     loop {
-        let (found, away) = daemons.poll();
-        if news.send(Update::Children(found, daemons.problems(), away)).is_err()
+        let (found, daemon_error) = daemons.poll();
+        if updates.send(Update::Children(found, daemons.problems(), daemon_error)).is_err()
             || wanted.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Disconnected)
         {
             return;
@@ -219,7 +234,11 @@ fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<
 
 /// Fetches the output of the child that `wanted` named last, at every refresh interval. `None`
 /// pauses it.
-fn poll_output(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<Option<String>>) {
+fn poll_output(
+    locator: &DaemonLocator,
+    updates: &Sender<Update>,
+    wanted: &Receiver<Option<String>>,
+) {
     let mut path: Option<String> = None;
     loop {
         match wanted.recv_timeout(REFRESH_INTERVAL) {
@@ -229,7 +248,7 @@ fn poll_output(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<O
             Err(RecvTimeoutError::Disconnected) => return,
         }
         if let Some(path) = &path {
-            let _ = news.send(Update::Output(path.clone(), requests::last_lines(place, path)));
+            let _ = updates.send(Update::Output(path.clone(), requests::last_lines(locator, path)));
         }
     }
 }

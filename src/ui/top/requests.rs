@@ -21,37 +21,37 @@ const MAX_NAMED: usize = 6;
 
 /// Sends the query that `route` builds for the full form of `path`.
 fn get<T: serde::de::DeserializeOwned>(
-    place: &DaemonLocator,
+    locator: &DaemonLocator,
     path: &str,
     route: impl Fn(&str) -> Route<T>,
 ) -> Result<T, ApiError> {
-    let client = place.client()?;
+    let client = locator.client()?;
     let (endpoint, path) = client.locate(path)?;
     client.call(endpoint, route(&path))
 }
 
 /// Performs an action and returns its result. That is one line, except for `why` and `incidents`.
-pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
+pub fn perform(locator: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
     let text = match action.command {
         "why" => {
             let zone = clock::zone(clock::wall());
-            get(place, &action.path, |path| routes::why(path).with("zone", zone))
+            get(locator, &action.path, |path| routes::why(path).with("zone", zone))
                 .map(|why| why.text())
         }
-        "incidents" => get(place, &action.path, routes::incidents).map(|mut found| {
+        "incidents" => get(locator, &action.path, routes::incidents).map(|mut found| {
             // The text is read from its top, so the newest incident comes first.
             found.incidents.reverse();
             incidents::page(&found, Style::plain(unicode))
         }),
-        _ => command(place, action),
+        _ => command(locator, action),
     };
     text.unwrap_or_else(|problem| problem.error).lines().map(str::to_owned).collect()
 }
 
 /// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers
 /// the action.
-fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, ApiError> {
-    let client = place.client()?;
+fn check_offered(locator: &DaemonLocator, action: &Action) -> Result<bool, ApiError> {
+    let client = locator.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
     let offers = client.wait(actions::fetch(&endpoint.socket, &path))?;
     let Some(offer) = offers.into_iter().find(|offer| offer.path == path) else { return Ok(false) };
@@ -65,9 +65,9 @@ fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, ApiErro
     Err(ApiError::with_code(Code::Failed, message))
 }
 
-fn command(place: &DaemonLocator, action: &Action) -> Result<String, ApiError> {
-    check_offered(place, action)?;
-    let client = place.client()?;
+fn command(locator: &DaemonLocator, action: &Action) -> Result<String, ApiError> {
+    check_offered(locator, action)?;
+    let client = locator.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
     match client
         .steps(endpoint, routes::command(action.command, &path).flag("no_wait", true))?
@@ -79,14 +79,14 @@ fn command(place: &DaemonLocator, action: &Action) -> Result<String, ApiError> {
 }
 
 /// Returns the last output of a child and of everything below it.
-pub fn last_lines(place: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
-    get(place, path, |path| routes::logs(path).with("n", LOG_LINES))
+pub fn last_lines(locator: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
+    get(locator, path, |path| routes::logs(path).with("n", LOG_LINES))
         .map_err(|problem| problem.error)
 }
 
 /// Describes what a start, a stop or a restart would do, such as interrupting other services.
-pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
-    match (check_offered(place, action), action.command) {
+pub fn consequences(locator: &DaemonLocator, action: &Action) -> String {
+    match (check_offered(locator, action), action.command) {
         (Err(problem), _) => return problem.error,
         (Ok(true), "start") => return "runs the job now, and resumes its schedule".to_owned(),
         (Ok(false), "start") => return "nothing is stopped".to_owned(),
@@ -97,7 +97,7 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
     }
 
     let Impact { path, stop, restart, .. } =
-        match get(place, &action.path, |path| routes::impact(path).read_as()) {
+        match get(locator, &action.path, |path| routes::impact(path).read_as()) {
             Ok(impact) => impact,
             Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
         };
