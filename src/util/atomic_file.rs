@@ -31,7 +31,8 @@ pub(crate) fn replace_via(
 ) -> io::Result<File> {
     let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
     new.sync_all()?;
-    staged.commit().map(|()| new)
+    staged.commit()?;
+    Ok(new)
 }
 
 /// Like [`replace`], but a power failure may lose the contents.
@@ -51,7 +52,8 @@ pub(crate) fn replace_unsynced_via(
     mode: u32,
 ) -> io::Result<File> {
     let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
-    staged.rename().map(|()| new)
+    staged.rename()?;
+    Ok(new)
 }
 
 /// Fails if [`replace`] could not write `contents` to `file` now. It leaves nothing behind, and
@@ -180,7 +182,9 @@ impl Access {
                     .or_else(|_| fchown(new, None, Some(old.gid())));
                 // A different group gets no more permissions than all other users have.
                 let is_same_group = new.metadata()?.gid() == old.gid();
-                old.mode() & if is_same_group { 0o777 } else { 0o707 | ((old.mode() & 0o007) << 3) }
+                let allowed =
+                    if is_same_group { 0o777 } else { 0o707 | ((old.mode() & 0o007) << 3) };
+                old.mode() & allowed
             }
         };
         new.set_permissions(Permissions::from_mode(mode))
@@ -203,7 +207,8 @@ impl Staged {
         access: &Access,
     ) -> io::Result<Staged> {
         let (staged, new) = Staged::create(temporary, file, contents, access)?;
-        new.sync_all().map(|()| staged)
+        new.sync_all()?;
+        Ok(staged)
     }
 
     /// Writes `temporary` without syncing it, and also returns it open for writing.
@@ -232,12 +237,15 @@ impl Staged {
     /// Puts the file in place and syncs its directory.
     pub(crate) fn commit(self) -> io::Result<()> {
         let file = self.file.clone();
-        self.rename().and_then(|()| sync_parent(&file))
+        self.rename()?;
+        sync_parent(&file)
     }
 
     /// Puts the file in place without syncing its directory.
     pub(crate) fn rename(mut self) -> io::Result<()> {
-        fs::rename(&self.temporary, &self.file).map(|()| self.is_renamed = true)
+        fs::rename(&self.temporary, &self.file)?;
+        self.is_renamed = true;
+        Ok(())
     }
 }
 

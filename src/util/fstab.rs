@@ -130,9 +130,11 @@ pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
 fn parse_lines(table: &[u8]) -> Vec<MountPoint> {
     let parse_line = |(line, number): (&[u8], usize)| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
-        let (source, path) = (fields.next()?, mounts::unescape(fields.next()?));
+        let source = fields.next()?;
+        let path = mounts::unescape(fields.next()?);
         let mut text = || String::from_utf8_lossy(fields.next().unwrap_or_default()).into_owned();
-        let (file_system, options) = (text(), text());
+        let file_system = text();
+        let options = text();
         if source.starts_with(b"#")
             || matches!(&*file_system, "swap" | "ignore")
             || !path.is_absolute()

@@ -62,7 +62,10 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|&byte| byte == b' ');
     let id = text(fields.next()?).parse().ok()?;
     let parent = text(fields.next()?).parse().ok()?;
-    let (root, point, options) = (fields.nth(1)?, fields.next()?, fields.next()?);
+    let _device_number = fields.next()?;
+    let root = fields.next()?;
+    let point = fields.next()?;
+    let options = fields.next()?;
     // A hyphen ends the optional fields, whose number varies.
     fields.find(|field| *field == b"-")?;
     Some(Mount {
@@ -82,11 +85,17 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
 pub(super) fn unescape(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     while let Some((&first, rest)) = field.split_first() {
-        let digits = rest.get(..3).filter(|_| first == b'\\');
-        let byte =
-            digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        bytes.push(byte.unwrap_or(first));
-        field = if byte.is_some() { &rest[3..] } else { rest };
+        if first == b'\\'
+            && let Some(digits) = rest.get(..3)
+            && let Ok(digits) = std::str::from_utf8(digits)
+            && let Ok(byte) = u8::from_str_radix(digits, 8)
+        {
+            bytes.push(byte);
+            field = &rest[3..];
+        } else {
+            bytes.push(first);
+            field = rest;
+        }
     }
     PathBuf::from(OsString::from_vec(bytes))
 }

@@ -33,10 +33,11 @@ impl<K: Ord + Copy> Quota<K> {
         let mut counts = self.0.locked();
         let count = counts.get(&key).copied().unwrap_or(0);
 
-        (count < limit).then(|| {
-            counts.insert(key, count + 1);
-            Ticket { quota: self, key }
-        })
+        if count >= limit {
+            return None;
+        }
+        counts.insert(key, count + 1);
+        Some(Ticket { quota: self, key })
     }
 }
 

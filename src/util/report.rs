@@ -148,10 +148,12 @@ pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
 }
 
 fn without_controls<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> {
-    match JSON.load(Ordering::Relaxed).then(|| terminal::escape_in_json(text)) {
-        Some(Cow::Owned(escaped)) => terminal::inert_except(&escaped, colours).into_owned().into(),
-        _ => terminal::inert_except(text, colours),
+    if JSON.load(Ordering::Relaxed)
+        && let Cow::Owned(escaped) = terminal::escape_in_json(text)
+    {
+        return terminal::inert_except(&escaped, colours).into_owned().into();
     }
+    terminal::inert_except(text, colours)
 }
 
 /// Writes to standard output, without control sequences. If the reader has gone away, as with

@@ -122,8 +122,16 @@ pub(crate) fn hide_string(text: &mut String) {
 pub(crate) fn hide_json(value: &mut Value) {
     match value {
         Value::String(text) => hide_string(text),
-        Value::Array(items) => items.iter_mut().for_each(hide_json),
-        Value::Object(fields) => fields.values_mut().for_each(hide_json),
+        Value::Array(items) => {
+            for item in items {
+                hide_json(item);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                hide_json(field);
+            }
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
@@ -454,13 +462,17 @@ fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
         c.is_whitespace() || matches!(c, '"' | ARGUMENT_QUOTE) || length > MAX_USER_INFO
     })];
     let authority = &url[..until(url, 0, |c| matches!(c, '/' | '?' | '#'))];
-    let colon = authority.find(':').filter(|_| !authority.starts_with('['))?;
+    // The colons of an IPv6 address in brackets begin no password.
+    if authority.starts_with('[') {
+        return None;
+    }
+    let colon = authority.find(':')?;
     let end = authority.rfind('@').filter(|at| *at > colon).or_else(|| {
         // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would
         // start with a digit.
         let port = authority[colon + 1..].split([',', ';', ':', '\'']).next().unwrap_or_default();
         let is_port = port.starts_with('$') || port.parse::<u16>().is_ok();
-        url[colon..].find('@').map(|offset| colon + offset).filter(|_| !is_port)
+        if is_port { None } else { url[colon..].find('@').map(|offset| colon + offset) }
     })?;
     Some(start + colon + 1..start + end)
 }
@@ -519,7 +531,9 @@ fn is_odbc_password(before: &str, word: &str, after: &str) -> bool {
 
 /// Returns the value that follows `name`, if the name marks it as a secret.
 fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
-    let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
+    let before = &text[..name.start];
+    let word = &text[name.clone()];
+    let after = &text[name.end..];
     let is_option = word.starts_with('-');
     // Most words of a text have no value, and that is cheaper to see than whether they name a
     // secret.
@@ -537,11 +551,12 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let position = |rest: &str| text.len() - rest.len();
     // If a quoted string starts with the name, the value extends to its end, unless the string is a
     // script for a shell.
-    let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c)).filter(|_| {
-        !before
+    let is_script = || {
+        before
             .trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ')
             .ends_with("-c")
-    });
+    };
+    let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c) && !is_script());
     let to_end_of_string = |start: usize| enclosing.map(|quote| start..closing(text, start, quote));
 
     if let Some(rest) = after.strip_prefix('=') {
@@ -554,8 +569,9 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
             .or_else(|| Some(bare(text, start, &[])));
     }
 
-    if let Some(rest) =
-        after.strip_prefix(':').filter(|_| is_authorization || word.contains('-') && !is_option)
+    let may_be_header = is_authorization || (word.contains('-') && !is_option);
+    if let Some(rest) = after.strip_prefix(':')
+        && may_be_header
     {
         let start = position(rest.trim_start_matches(' '));
         // Without quotes, `acme/renew-token: cannot start` is a message about a service.
@@ -609,11 +625,8 @@ fn bare(text: &str, start: usize, separators: &[char]) -> Range<usize> {
     }
     let end =
         until(text, start, |c| c.is_whitespace() || c == ARGUMENT_QUOTE || separators.contains(&c));
-    start
-        ..start
-            + text[start..end]
-                .trim_end_matches(['"', '\'', ',', ';', ':', '|', '&', ')', ']'])
-                .len()
+    let value = text[start..end].trim_end_matches(['"', '\'', ',', ';', ':', '|', '&', ')', ']']);
+    start..start + value.len()
 }
 
 #[cfg(test)]

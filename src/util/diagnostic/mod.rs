@@ -71,7 +71,9 @@ impl Diagnostic {
 
     /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
     pub fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
-        self.hint = hint.or(self.hint.take());
+        if hint.is_some() {
+            self.hint = hint;
+        }
         self
     }
 
@@ -119,14 +121,17 @@ impl Diagnostic {
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = if self.severity == Severity::Error { "error" } else { "warning" };
+        let label = if self.severity == Severity::Error { "error" } else { "warning" };
         let message = crate::util::secrets::hide(&[], &self.message);
         let hint = self.shown_hint();
         let Some(place) = &self.place else {
-            write!(f, "{word}: {message}")?;
-            return hint.as_ref().map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"));
+            write!(f, "{label}: {message}")?;
+            if let Some(hint) = &hint {
+                write!(f, "\nhint: {hint}")?;
+            }
+            return Ok(());
         };
-        write!(f, "{}:{}:{}: {word}: {message}", place.file, place.line, place.column)?;
+        write!(f, "{}:{}:{}: {label}: {message}", place.file, place.line, place.column)?;
         let gutter = place.line.to_string().len().max(2);
         if let Some((line, width)) = &self.excerpt {
             let line = crate::util::secrets::hide_in_place(line);
@@ -311,13 +316,13 @@ impl Report {
         }
         if let Some(span) = span {
             diagnostic.place = Some(self.sources.place(span));
-            diagnostic.excerpt = (severity == Severity::Error
-                && self.sources.line_length(span) <= MAX_EXCERPT)
-                .then(|| self.sources.line(span))
-                .filter(|(line, _)| {
-                    let before = self.sources.text(Span { start: 0, end: span.start, ..span });
-                    !crate::util::secrets::may_show_headers(before, line)
-                });
+            if severity == Severity::Error && self.sources.line_length(span) <= MAX_EXCERPT {
+                let (line, width) = self.sources.line(span);
+                let before = self.sources.text(Span { start: 0, end: span.start, ..span });
+                if !crate::util::secrets::may_show_headers(before, &line) {
+                    diagnostic.excerpt = Some((line, width));
+                }
+            }
         }
         self.diagnostics.push((span, diagnostic));
         let last = self.diagnostics.len() - 1;

@@ -234,7 +234,8 @@ pub(crate) fn while_advancing<T: Send + 'static>(
 
     let (sender, receiver) = mpsc::channel();
     let steps = Arc::new(AtomicUsize::new(0));
-    let (its_path, its_steps) = (path.to_owned(), steps.clone());
+    let its_path = path.to_owned();
+    let its_steps = steps.clone();
     #[allow(clippy::disallowed_methods, reason = "this module is below `os`, which has the clock")]
     let since = Instant::now();
     let thread = spawn(move || drop(sender.send(calls(&its_path, &its_steps))))?;
@@ -314,7 +315,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
     {
         OVERDUE.fetch_add(1, Ordering::Relaxed);
         // The mark stays in the channel until the thread drops the receiver.
-        drop(mark_overdue.send(Overdue));
+        let _ = mark_overdue.send(Overdue);
     }
     drop(mark_overdue);
 

@@ -46,8 +46,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         (Marked::Unmarked, [0, 1..=255, 0, 1..=255, ..]) => utf16(bytes, u16::from_be_bytes),
         (Marked::Utf8(text), _) | (Marked::Unmarked, text) => return Ok(from_bytes(text)),
     };
-    let whole = wide.filter(|_| bytes.len().is_multiple_of(2));
-    whole.ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")
+    match wide {
+        Some(text) if bytes.len().is_multiple_of(2) => Ok(text),
+        _ => Err("the file starts as UTF-16 but continues in another encoding: save it as UTF-8"),
+    }
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {

@@ -85,7 +85,9 @@ fn time_of_day(text: &str) -> Option<i64> {
         return None;
     }
     let number = |at: usize| parts.get(at).map_or(Some(0), |part| part.parse::<i64>().ok());
-    let (hours, minutes, seconds) = (number(0)?, number(1)?, number(2)?);
+    let hours = number(0)?;
+    let minutes = number(1)?;
+    let seconds = number(2)?;
     if hours > 23 || minutes > 59 || seconds > 59 || !digits(fraction) {
         return None;
     }

@@ -50,7 +50,10 @@ impl Misread {
 impl fmt::Display for Misread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
-        self.instead.as_ref().map_or(Ok(()), |instead| write!(f, "; write \"{instead}\""))
+        if let Some(instead) = &self.instead {
+            write!(f, "; write \"{instead}\"")?;
+        }
+        Ok(())
     }
 }
 
@@ -277,9 +280,8 @@ pub fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
         "infinity" | "unlimited" => Ok(u64::MAX),
         text => size(text),
     };
-    let (soft, hard) =
-        text.split_once(':').map_or_else(|| (one(text), one(text)), |(s, h)| (one(s), one(h)));
-    match (soft, hard) {
+    let (soft, hard) = text.split_once(':').unwrap_or((text, text));
+    match (one(soft), one(hard)) {
         (Ok(soft), Ok(hard)) if soft <= hard => Ok((soft, hard)),
         (Ok(_), Ok(_)) => {
             let instead =

@@ -52,7 +52,8 @@ fn signal_exists(number: i32) -> bool {
 
 /// Parses the name of a real-time signal, such as `RTMIN`, `RTMIN+3` or `RTMAX-1`.
 fn parse_real_time(name: &str) -> Option<i32> {
-    let (least, most) = (SIGRTMIN, nix::libc::SIGRTMAX());
+    let least = SIGRTMIN;
+    let most = nix::libc::SIGRTMAX();
     let steps = |rest: &str, sign: char| match rest.trim() {
         "" => Some(0),
         rest => rest.strip_prefix(sign)?.trim().parse::<u8>().ok().map(i32::from),
