@@ -96,8 +96,8 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
     let has = |words: &[&str]| {
         arguments.iter().any(|given| words.iter().any(|word| matches_argument(given, word)))
     };
-    ((known.with.is_empty() || has(known.with)) && !has(known.unless))
-        .then_some(known.foreground_command)
+    let daemonizes = (known.with.is_empty() || has(known.with)) && !has(known.unless);
+    daemonizes.then_some(known.foreground_command)
 }
 
 fn matches_argument(given: &str, word: &str) -> bool {

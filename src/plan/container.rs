@@ -287,10 +287,12 @@ impl Container {
         };
         self.ports.iter().find_map(|mapping| {
             let mut parts = mapping.trim_end_matches("/tcp").rsplit(':');
-            let (inside, outside) = (range(parts.next()?)?, range(parts.next()?)?);
-            (outside.0..=outside.1)
-                .contains(&port)
-                .then(|| inside.0.saturating_add(port - outside.0).min(inside.1))
+            let (inside_first, inside_last) = range(parts.next()?)?;
+            let (outside_first, outside_last) = range(parts.next()?)?;
+            if !(outside_first..=outside_last).contains(&port) {
+                return None;
+            }
+            Some(inside_first.saturating_add(port - outside_first).min(inside_last))
         })
     }
 
@@ -318,21 +320,20 @@ impl Container {
             inside(command);
         }
 
-        let health = match plan.health.as_mut().map(|health| &mut health.check) {
-            Some(Check::Probe(Probe::Exec(command))) => Some(command),
-            _ => None,
-        };
-        let reload = match &mut plan.reload {
-            Some(Reload::Command(command)) => Some(command),
-            _ => None,
-        };
-        let before_kill = plan.before_kill.as_mut().map(|hook| &mut hook.command);
-        health
-            .into_iter()
-            .chain(reload)
-            .chain(before_kill)
-            .chain(&mut plan.stop.command)
-            .for_each(inside);
+        if let Some(health) = &mut plan.health
+            && let Check::Probe(Probe::Exec(command)) = &mut health.check
+        {
+            inside(command);
+        }
+        if let Some(Reload::Command(command)) = &mut plan.reload {
+            inside(command);
+        }
+        if let Some(hook) = &mut plan.before_kill {
+            inside(&mut hook.command);
+        }
+        if let Some(command) = &mut plan.stop.command {
+            inside(command);
+        }
 
         plan.after_stop.insert(0, self.wrapper_command(&["--end"], []));
 
@@ -522,8 +523,10 @@ fn for_each_limit_option(resources: &Resources, mut emit: impl FnMut(&str, u64))
 /// commands are returned unchanged.
 pub fn inside(command: &[String]) -> &[String] {
     let is_ours = command.first().is_some_and(|word| word == OWN);
-    let dashes = command.iter().position(|word| word == "--").filter(|_| is_ours);
-    &command[dashes.map_or(0, |at| at + 1)..]
+    match command.iter().position(|word| word == "--") {
+        Some(dashes) if is_ours => &command[dashes + 1..],
+        _ => command,
+    }
 }
 
 /// Returns the command that only looks for the image of the wrapper command `start`, or also pulls

@@ -72,11 +72,11 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         after_stop,
         before_kill,
         busy,
-        output,
-        separate_errors,
-        log_file,
-        raw_output,
-        error_output,
+        output: _,
+        separate_errors: _,
+        log_file: _,
+        raw_output: _,
+        error_output: _,
         credentials,
         log_rate_limit,
         log_waits,
@@ -106,63 +106,53 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
 
     let mut keys = ChangeList::default();
     keys.program(&old.without_stop_signal_option(), &new.without_stop_signal_option());
-    keys.service(*files != new.files, "files");
+    keys.compare_service_key(*files != new.files, "files");
     keys.identity(identity, &new.identity);
-    keys.service(*working_directory != new.working_directory, "working_directory");
-    keys.service(*directories != new.directories, "directories");
-    keys.service(*stdin != new.stdin, "stdin");
-    keys.service(console.is_some() != new.console.is_some(), "console");
-    keys.service(old.stop_input() != new.stop_input(), "stop.input");
+    keys.compare_service_key(*working_directory != new.working_directory, "working_directory");
+    keys.compare_service_key(*directories != new.directories, "directories");
+    keys.compare_service_key(*stdin != new.stdin, "stdin");
+    keys.compare_service_key(console.is_some() != new.console.is_some(), "console");
+    keys.compare_service_key(old.stop_input() != new.stop_input(), "stop.input");
     for name in differing_names(old, new) {
         keys.push(true, &format!("environment.{name}"), effect_of("environment"));
     }
-    keys.service(*environment_refusal != new.environment_refusal, "environment_file");
+    keys.compare_service_key(*environment_refusal != new.environment_refusal, "environment_file");
 
-    keys.service(*before_start != new.before_start, "before_start");
-    keys.service(*after_ready != new.after_ready, "after_ready");
-    keys.service(*after_stop != new.after_stop, "after_stop");
-    keys.service(*before_kill != new.before_kill, "before_kill");
+    keys.compare_service_key(*before_start != new.before_start, "before_start");
+    keys.compare_service_key(*after_ready != new.after_ready, "after_ready");
+    keys.compare_service_key(*after_stop != new.after_stop, "after_stop");
+    keys.compare_service_key(*before_kill != new.before_kill, "before_kill");
 
     // A service gets `NOTIFY_SOCKET` when it starts.
     let notifies = |plan: &WorkerPlan| plan.busy.as_ref().is_some_and(|busy| busy.is_notified());
     if *busy != new.busy {
-        keys.push(
-            true,
-            "busy",
-            effect_of(if notifies(old) == notifies(new) { "busy" } else { "busy.notify" }),
-        );
+        let row = if notifies(old) == notifies(new) { "busy" } else { "busy.notify" };
+        keys.push(true, "busy", effect_of(row));
     }
 
-    keys.service(
-        *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
-        "output",
-    );
-    keys.service(
-        *separate_errors != new.separate_errors || *error_output != new.error_output,
-        "stderr",
-    );
-    keys.service(*credentials != new.credentials, "credentials");
-    keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
-    keys.service(*log_waits != new.log_waits, "log_overflow");
+    keys.output(old, new);
+    keys.compare_service_key(*credentials != new.credentials, "credentials");
+    keys.compare_service_key(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
+    keys.compare_service_key(*log_waits != new.log_waits, "log_overflow");
     keys.push(*supervisord != new.supervisord, "supervisord.conf", Effect::Restart);
 
-    keys.service(old.ready_probe() != new.ready_probe(), "ready");
+    keys.compare_service_key(old.ready_probe() != new.ready_probe(), "ready");
     keys.push(*bound != new.bound, "failover.isolate", Effect::Restart);
-    keys.service(*listen != new.listen, "listen");
+    keys.compare_service_key(*listen != new.listen, "listen");
     keys.push(*lazy != new.lazy, "lazy", Effect::Restart);
     keys.push(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Effect::Restart);
 
-    keys.service(stop.command != new.stop.command, "stop.command");
-    keys.service(*stop_wait != new.stop_wait, "stop.wait");
-    keys.service(stop.signal != new.stop.signal, "stop.signal");
-    keys.service(stop.kill != new.stop.kill, "stop.kill");
+    keys.compare_service_key(stop.command != new.stop.command, "stop.command");
+    keys.compare_service_key(*stop_wait != new.stop_wait, "stop.wait");
+    keys.compare_service_key(stop.signal != new.stop.signal, "stop.signal");
+    keys.compare_service_key(stop.kill != new.stop.kill, "stop.kill");
 
     keys.health(old, new);
-    keys.service(*reload != new.reload, "reload");
+    keys.compare_service_key(*reload != new.reload, "reload");
     keys.limits(old, new);
     keys.sandbox(sandbox, &new.sandbox);
-    keys.service(*description != new.description, "description");
-    keys.service(*runbook != new.runbook, "runbook");
+    keys.compare_service_key(*description != new.description, "description");
+    keys.compare_service_key(*runbook != new.runbook, "runbook");
     keys.0
 }
 
@@ -213,18 +203,18 @@ fn differing_names(old: &WorkerPlan, new: &WorkerPlan) -> Vec<String> {
 pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let spec::Child { id: _, restart, significant, shutdown, after, backoff, kind } = old;
     let mut keys = ChangeList::default();
-    keys.service(*restart != new.restart, "restart");
-    keys.service(*significant != new.significant, "significant");
-    keys.service(*shutdown != new.shutdown, "shutdown");
-    keys.service(*after != new.after, "after");
-    keys.service(old.optional_after() != new.optional_after(), "optional_after");
-    keys.service(old.restart_with() != new.restart_with(), "restart_with");
-    keys.service(*backoff != new.backoff, "backoff");
+    keys.compare_service_key(*restart != new.restart, "restart");
+    keys.compare_service_key(*significant != new.significant, "significant");
+    keys.compare_service_key(*shutdown != new.shutdown, "shutdown");
+    keys.compare_service_key(*after != new.after, "after");
+    keys.compare_service_key(old.optional_after() != new.optional_after(), "optional_after");
+    keys.compare_service_key(old.restart_with() != new.restart_with(), "restart_with");
+    keys.compare_service_key(*backoff != new.backoff, "backoff");
     match (kind, &new.kind) {
         (spec::Kind::Worker(old), spec::Kind::Worker(new)) => keys.worker(old, new),
         (spec::Kind::Supervisor(old), spec::Kind::Supervisor(new)) => keys.supervisor(old, new),
         (spec::Kind::Worker(_), _) | (spec::Kind::Supervisor(_), _) => {
-            keys.service(true, "kind");
+            keys.compare_service_key(true, "kind");
         }
     }
     keys.0
@@ -239,11 +229,14 @@ pub(crate) fn non_engine_keys(old: &Plan, new: &Plan, path: &str) -> Vec<Change>
             .map(|found| found.description.clone())
     };
     let mut keys = ChangeList::default();
-    keys.record(
+    keys.compare_supervisor_key(
         description(old).zip(description(new)).is_some_and(|(old, new)| old != new),
         "description",
     );
-    keys.record(*new.tree.id == *path && old.before_apply != new.before_apply, "before_apply");
+    keys.compare_supervisor_key(
+        *new.tree.id == *path && old.before_apply != new.before_apply,
+        "before_apply",
+    );
     keys.0
 }
 
@@ -265,51 +258,61 @@ impl ChangeList {
     }
 
     /// Records a key of a supervisor.
-    fn record(&mut self, differs: bool, key: &str) {
+    fn compare_supervisor_key(&mut self, differs: bool, key: &str) {
         self.push(differs, key, Effect::Now);
     }
 
     /// Records a key that has a row among the keys of a service.
-    fn service(&mut self, differs: bool, key: &str) {
+    fn compare_service_key(&mut self, differs: bool, key: &str) {
         if differs {
             self.push(true, key, effect_of(key));
         }
     }
 
+    /// Compares the destinations of standard output and standard error.
+    fn output(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
+        let is_other_output = old.output != new.output
+            || old.log_file != new.log_file
+            || old.raw_output != new.raw_output;
+        self.compare_service_key(is_other_output, "output");
+        let is_other_stderr =
+            old.separate_errors != new.separate_errors || old.error_output != new.error_output;
+        self.compare_service_key(is_other_stderr, "stderr");
+    }
+
     /// Compares the keys that define what runs.
     fn program(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
-        let externals = (old.external.as_deref(), new.external.as_deref());
-        let kinds = [
-            (old.oneshot, old.task, externals.0.is_some()),
-            (new.oneshot, new.task, externals.1.is_some()),
-        ];
-        self.service(kinds[0] != kinds[1], "kind");
-        if let (Some(old), Some(new)) = &externals {
-            self.service(old.provider != new.provider, "ready.service");
-            self.service(old.device != new.device, "ready.device");
-            self.service(old.lost_timeout != new.lost_timeout, "lost_timeout");
+        let is_other_kind = old.oneshot != new.oneshot
+            || old.task != new.task
+            || old.external.is_some() != new.external.is_some();
+        self.compare_service_key(is_other_kind, "kind");
+        if let (Some(old), Some(new)) = (&old.external, &new.external) {
+            self.compare_service_key(old.provider != new.provider, "ready.service");
+            self.compare_service_key(old.device != new.device, "ready.device");
+            self.compare_service_key(old.lost_timeout != new.lost_timeout, "lost_timeout");
         }
         if old.schedule.is_some() == new.schedule.is_some() {
-            self.service(old.schedule != new.schedule, "schedule");
+            self.compare_service_key(old.schedule != new.schedule, "schedule");
         } else {
             self.push(true, "schedule", Effect::Restart);
         }
-        self.service(old.unit != new.unit, "unit");
-        self.service(old.mount != new.mount, "mount");
-        let has_command = old.unit.is_none() && old.mount.is_none() && externals == (None, None);
+        self.compare_service_key(old.unit != new.unit, "unit");
+        self.compare_service_key(old.mount != new.mount, "mount");
+        let has_command = old.unit.is_none()
+            && old.mount.is_none()
+            && old.external.is_none()
+            && new.external.is_none();
         let key = if old.container.is_some() || new.container.is_some() {
             "container"
         } else {
             "command"
         };
         let differ = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
-        self.service(
-            (differ(&old.command, &new.command) || old.container != new.container) && has_command,
-            key,
-        );
-        let [old, new] =
-            [old, new].map(|plan| plan.command_on_restart.as_deref().unwrap_or_default());
-        self.service(differ(old, new), "command_on_restart");
+        let is_other_program = differ(&old.command, &new.command) || old.container != new.container;
+        self.compare_service_key(is_other_program && has_command, key);
+        let old_on_restart = old.command_on_restart.as_deref().unwrap_or_default();
+        let new_on_restart = new.command_on_restart.as_deref().unwrap_or_default();
+        self.compare_service_key(differ(old_on_restart, new_on_restart), "command_on_restart");
     }
 
     fn identity(&mut self, old: &Identity, new: &Identity) {
@@ -326,56 +329,57 @@ impl ChangeList {
             skips_login: _,
             ignored_signals: _,
         } = old;
-        self.service(*user != new.user, "user");
-        self.service(*group != new.group, "group");
-        self.service(*supplementary_groups != new.supplementary_groups, "supplementary_groups");
-        self.service(*umask != new.umask, "umask");
-        self.service(*nice != new.nice, "nice");
-        self.service(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
-        self.service(*limits != new.limits, "limits");
-        self.service(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
+        self.compare_service_key(*user != new.user, "user");
+        self.compare_service_key(*group != new.group, "group");
+        self.compare_service_key(
+            *supplementary_groups != new.supplementary_groups,
+            "supplementary_groups",
+        );
+        self.compare_service_key(*umask != new.umask, "umask");
+        self.compare_service_key(*nice != new.nice, "nice");
+        self.compare_service_key(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
+        self.compare_service_key(*limits != new.limits, "limits");
+        self.compare_service_key(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
 
-        let [old, new] =
-            [*scheduling, new.scheduling].map(|super::scheduling::Scheduling { cpu, io }| {
-                [
-                    ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),
-                    (
-                        "cpu_scheduling_priority",
-                        cpu.map(|cpu| cpu.priority).filter(|priority| *priority > 0),
-                    ),
-                    (
-                        "cpu_scheduling_reset_on_fork",
-                        cpu.filter(|cpu| cpu.reset_on_fork).map(|_| 1),
-                    ),
-                    ("io_scheduling_class", io.map(|io| io.class)),
-                    ("io_scheduling_priority", io.and_then(|io| io.priority)),
-                ]
-            });
-        for ((key, old), (_, new)) in old.into_iter().zip(new) {
-            self.service(old != new, key);
+        let values_by_key = |super::scheduling::Scheduling { cpu, io }| {
+            [
+                ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),
+                (
+                    "cpu_scheduling_priority",
+                    cpu.map(|cpu| cpu.priority).filter(|priority| *priority > 0),
+                ),
+                ("cpu_scheduling_reset_on_fork", cpu.filter(|cpu| cpu.reset_on_fork).map(|_| 1)),
+                ("io_scheduling_class", io.map(|io| io.class)),
+                ("io_scheduling_priority", io.and_then(|io| io.priority)),
+            ]
+        };
+        let old_values = values_by_key(*scheduling);
+        let new_values = values_by_key(new.scheduling);
+        for ((key, old), (_, new)) in old_values.into_iter().zip(new_values) {
+            self.compare_service_key(old != new, key);
         }
     }
 
     fn health(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
-        self.service(old.probing().memory != new.probing().memory, "health.memory");
-        self.service(old.probing().reports_only != new.probing().reports_only, "health.action");
+        self.compare_service_key(old.probing().memory != new.probing().memory, "health.memory");
+        self.compare_service_key(
+            old.probing().reports_only != new.probing().reports_only,
+            "health.action",
+        );
         if old.health != new.health || !old.probing().has_same_health(new.probing()) {
             // A service learns about its watchdog from its environment, when it starts.
             let is_watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
             let has_watchdog = old.health.iter().chain(&new.health).any(is_watchdog);
-            self.push(
-                true,
-                "health",
-                effect_of(if has_watchdog { "health.watchdog" } else { "health" }),
-            );
+            let row = if has_watchdog { "health.watchdog" } else { "health" };
+            self.push(true, "health", effect_of(row));
         }
     }
 
     fn limits(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
-        for limit in LIMITS
-            .iter()
-            .filter(|limit| old.resources.text(limit.key) != new.resources.text(limit.key))
-        {
+        for limit in &LIMITS {
+            if old.resources.text(limit.key) == new.resources.text(limit.key) {
+                continue;
+            }
             let mut containers = old.container.iter().chain(&new.container);
             let effect = if containers.any(|container| container.engine.enforces(limit.controller))
             {
@@ -389,13 +393,19 @@ impl ChangeList {
 
     fn sandbox(&mut self, old: &Sandbox, new: &Sandbox) {
         let Sandbox { no_new_privileges, capabilities, private_tmp, read_only_paths, strict } = old;
-        self.service(*strict != new.strict, "harden");
+        self.compare_service_key(*strict != new.strict, "harden");
         // `harden` sets the following keys too, so they are not listed when it is turned on or off.
-        let alone = strict.is_some() == new.strict.is_some();
-        self.service(alone && *no_new_privileges != new.no_new_privileges, "no_new_privileges");
-        self.service(alone && *capabilities != new.capabilities, "capabilities");
-        self.service(alone && *private_tmp != new.private_tmp, "private_tmp");
-        self.service(*read_only_paths != new.read_only_paths, "read_only_paths");
+        let is_harden_same = strict.is_some() == new.strict.is_some();
+        self.compare_service_key(
+            is_harden_same && *no_new_privileges != new.no_new_privileges,
+            "no_new_privileges",
+        );
+        self.compare_service_key(
+            is_harden_same && *capabilities != new.capabilities,
+            "capabilities",
+        );
+        self.compare_service_key(is_harden_same && *private_tmp != new.private_tmp, "private_tmp");
+        self.compare_service_key(*read_only_paths != new.read_only_paths, "read_only_paths");
     }
 
     fn worker(&mut self, old: &spec::Worker, new: &spec::Worker) {
@@ -419,16 +429,16 @@ impl ChangeList {
         if *init != new.init && old.oneshot && new.oneshot {
             self.push(true, "kind", Effect::Now);
         }
-        self.service(*manual != new.manual, "autostart");
-        self.service(*limit != new.limit, "limit");
-        self.service(ends.success != new.ends.success, "success_exit_status");
-        self.service(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
-        self.service(ends.force != new.ends.force, "restart_force_exit_status");
-        self.service(*essential != new.essential, "essential");
-        self.service(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
-        self.service(ready.within != new.ready.within, "ready.within");
-        self.service(ready.settle != new.ready.settle, "ready.settle");
-        self.service(*runtime_max != new.runtime_max, "runtime_max");
+        self.compare_service_key(*manual != new.manual, "autostart");
+        self.compare_service_key(*limit != new.limit, "limit");
+        self.compare_service_key(ends.success != new.ends.success, "success_exit_status");
+        self.compare_service_key(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
+        self.compare_service_key(ends.force != new.ends.force, "restart_force_exit_status");
+        self.compare_service_key(*essential != new.essential, "essential");
+        self.compare_service_key(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
+        self.compare_service_key(ready.within != new.ready.within, "ready.within");
+        self.compare_service_key(ready.settle != new.ready.settle, "ready.settle");
+        self.compare_service_key(*runtime_max != new.runtime_max, "runtime_max");
     }
 
     fn supervisor(&mut self, old: &spec::Supervisor, new: &spec::Supervisor) {
@@ -448,15 +458,15 @@ impl ChangeList {
             optional_after: _,
             children: _,
         } = old;
-        self.record(*manual != new.manual, "autostart");
-        self.record(*contains_failures != new.contains_failures, "semantics");
-        self.record(*strategy != new.strategy, "strategy");
-        self.record(*intensity != new.intensity, "intensity");
-        self.record(*period != new.period, "period");
-        self.record(*auto_shutdown != new.auto_shutdown, "auto_shutdown");
-        self.record(*order != new.order, "order");
-        self.record(*initial_start != new.initial_start, "initial_start");
-        self.record(*exhausted != new.exhausted, "exhausted");
-        self.record(*retry_after != new.retry_after, "retry_after");
+        self.compare_supervisor_key(*manual != new.manual, "autostart");
+        self.compare_supervisor_key(*contains_failures != new.contains_failures, "semantics");
+        self.compare_supervisor_key(*strategy != new.strategy, "strategy");
+        self.compare_supervisor_key(*intensity != new.intensity, "intensity");
+        self.compare_supervisor_key(*period != new.period, "period");
+        self.compare_supervisor_key(*auto_shutdown != new.auto_shutdown, "auto_shutdown");
+        self.compare_supervisor_key(*order != new.order, "order");
+        self.compare_supervisor_key(*initial_start != new.initial_start, "initial_start");
+        self.compare_supervisor_key(*exhausted != new.exhausted, "exhausted");
+        self.compare_supervisor_key(*retry_after != new.retry_after, "retry_after");
     }
 }

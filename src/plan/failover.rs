@@ -114,8 +114,11 @@ impl Failover {
                 .all(|node| self.agents.iter().any(|agent| agent.fences(node)));
 
         if site.members < 3 {
-            let members = if site.members == 1 { "one member" } else { "two members" };
-            let members = if site.members == 0 { "no member" } else { members };
+            let members = match site.members {
+                0 => "no member",
+                1 => "one member",
+                _ => "two members",
+            };
             splits.push(format!(
                 "etcd would be unavailable if one member failed: the `etcd` setting lists {members}, but at least three are needed"
             ));

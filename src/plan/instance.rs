@@ -43,7 +43,7 @@ pub(crate) fn argument_names(template: &WorkerPlan) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     let mut missing = BTreeSet::new();
     for_each_string(&mut template.clone(), &mut |text| {
-        drop(substitute_arguments(text, &[], &mut used, &mut missing))
+        substitute_arguments(text, &[], &mut used, &mut missing);
     });
     used
 }
@@ -142,7 +142,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     }
 
     match plan.health.as_mut().map(|health| &mut health.check) {
-        Some(Check::Probe(asked)) => for_each_probe_string(asked, fill, &path),
+        Some(Check::Probe(probe)) => for_each_probe_string(probe, fill, &path),
         Some(Check::Fresh { path: file, .. }) => path(file, fill),
         Some(Check::Watchdog(_)) | None => {}
     }

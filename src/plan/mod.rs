@@ -94,7 +94,9 @@ impl Plan {
         };
         let is_clustered = self.failover.is_some() || self.pacemaker.is_some();
         for worker in &mut self.workers {
-            if let Some(schedule) = worker.schedule.as_mut().filter(|_| is_clustered) {
+            if let Some(schedule) = &mut worker.schedule
+                && is_clustered
+            {
                 // All nodes must agree on the due times.
                 Arc::make_mut(schedule).spread_by("", &worker.path);
             }
@@ -138,6 +140,7 @@ pub struct LeftOut {
 /// already resolved.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkerPlan {
+    // The name and the kind.
     /// The full path. For a template, it is the supervisor's path followed by the template's ID.
     pub path: String,
     /// The `description` from the tree file.
@@ -169,6 +172,8 @@ pub struct WorkerPlan {
     pub container: Option<Arc<container::Container>>,
     /// Whether `container` has no `engine`, and both podman and docker could run it.
     pub is_engine_ambiguous: bool,
+
+    // The process and its environment.
     /// The program and its arguments. In a template, they still contain `${arg.name}`.
     pub command: Vec<String>,
     /// The command for every start after the first one in this run of the tree.
@@ -189,6 +194,8 @@ pub struct WorkerPlan {
     /// The complete environment, sorted by name, including the variables that `pass_environment`
     /// selects. Services with equal environments share one allocation.
     pub environment: Arc<Vec<(String, String)>>,
+
+    // Hooks.
     /// The commands that run before the start. Each must succeed.
     pub before_start: Vec<Vec<String>>,
     /// The commands that run once the service is ready. Each must succeed.
@@ -199,6 +206,8 @@ pub struct WorkerPlan {
     pub before_kill: Option<Box<BeforeKill>>,
     /// How the service reports that planned operations must not interrupt it.
     pub busy: Option<Box<Busy>>,
+
+    // Output and credentials.
     /// The destination of the service's output.
     pub output: Output,
     /// Whether standard error has its own pipe, so that each line can be attributed to its stream.
@@ -218,6 +227,8 @@ pub struct WorkerPlan {
     pub log_waits: bool,
     /// The further properties of a program of a `supervisord.conf` that runs without an import.
     pub supervisord: Option<Arc<supervisord::Program>>,
+
+    // Readiness, restrictions and sockets.
     /// The readiness probe. Its timeouts are in the engine's specification.
     pub ready: Option<Probe>,
     /// The cgroup resource limits.
@@ -231,6 +242,8 @@ pub struct WorkerPlan {
     /// For a `lazy` service, the exit statuses other than 0 after which it waits for the next
     /// connection.
     pub calm_ends: Vec<spec::Status>,
+
+    // Stopping, health checks and reloading.
     /// How the service is stopped.
     pub stop: Stop,
     /// How long the service may take to exit after a successful stop command, before it gets the
@@ -242,6 +255,8 @@ pub struct WorkerPlan {
     pub probe_options: Option<Box<probe_options::ProbeOptions>>,
     /// How `woodward reload` makes the service reread its configuration.
     pub reload: Option<Reload>,
+
+    // The sources of `environment`.
     /// The names, never the values, of the variables that came from an `environment_file`.
     pub secret_names: Vec<String>,
     /// The environment files in the order in which they are read, including optional ones that do
@@ -256,6 +271,8 @@ pub struct WorkerPlan {
     /// Which of woodward's own variables are passed on. They are already included in
     /// `environment`.
     pub passes: Passes,
+
+    // Failover.
     /// Whether the service's failover group has `failsafe`, so that it can keep running without
     /// etcd.
     pub failsafe: bool,
@@ -287,10 +304,12 @@ impl WorkerPlan {
 
     /// Returns whether both plans handle their output in the same way.
     pub fn writes_like(&self, other: &WorkerPlan) -> bool {
-        let way = |plan: &WorkerPlan| (plan.separate_errors, plan.raw_output, plan.log_rate_limit);
-        (&self.output, &self.log_file, &self.error_output)
-            == (&other.output, &other.log_file, &other.error_output)
-            && way(self) == way(other)
+        self.output == other.output
+            && self.log_file == other.log_file
+            && self.error_output == other.error_output
+            && self.separate_errors == other.separate_errors
+            && self.raw_output == other.raw_output
+            && self.log_rate_limit == other.log_rate_limit
             && self.log_waits == other.log_waits
             && self.supervisord == other.supervisord
     }

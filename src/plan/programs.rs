@@ -87,9 +87,12 @@ pub(crate) fn search_with(
     by: Option<&Executor>,
     stat: Stat,
 ) -> Result<Result<PathBuf, Missing>, PathBuf> {
+    if name.is_empty() {
+        return Ok(Err(Missing::Unknown));
+    }
     let mut missing = Missing::Unknown;
     let mut of_others = None;
-    for dir in path.split(':').filter(|_| !name.is_empty()) {
+    for dir in path.split(':') {
         let file = base.join(encoding::to_path(dir)).join(encoding::to_path(name));
         match stat(&file) {
             Ok(meta)

@@ -269,12 +269,14 @@ pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     let resources = &plan.resources;
     let free = |resource| !plan.identity.limits.iter().any(|(given, ..)| *given == resource);
     let mut limits = Vec::new();
-    if let Some(max) = resources.memory_max.filter(|_| *Controller::Memory.home() == Home::Nowhere)
+    if let Some(max) = resources.memory_max
+        && *Controller::Memory.home() == Home::Nowhere
         && free(Resource::Data)
     {
         limits.push((Resource::Data, max, max));
     }
-    if let Some(max) = resources.tasks_max.filter(|_| *Controller::Pids.home() == Home::Nowhere)
+    if let Some(max) = resources.tasks_max
+        && *Controller::Pids.home() == Home::Nowhere
         && free(Resource::Nproc)
         && has_non_root_user(plan)
     {

@@ -89,7 +89,9 @@ impl super::Identity {
                 0 => format!("policy {}", cpu.policy_name()),
                 priority => format!("{} priority {priority}", cpu.policy_name()),
             });
-            parts.extend(cpu.reset_on_fork.then(|| "reset on fork".to_owned()));
+            if cpu.reset_on_fork {
+                parts.push("reset on fork".to_owned());
+            }
         }
         if let Some(io) = self.scheduling.io {
             let priority =

@@ -116,7 +116,11 @@ impl Graph {
         {
             let path = format!("{path}/{}", child.id);
             self.needs[child_start].extend(after.into_iter().map(|at| steps[at].1));
-            self.needs[child_start].extend(previous.filter(|_| supervisor.order == Order::Listed));
+            if let Some(previous) = previous
+                && supervisor.order == Order::Listed
+            {
+                self.needs[child_start].push(previous);
+            }
             self.offer(tree, &path, child_ready);
 
             let is_manual = match &child.kind {
@@ -128,7 +132,9 @@ impl Graph {
                     self.needs[child_ready].push(child_start);
                     let provider =
                         tree.plan.workers.get(worker.key.0 as usize).and_then(external::provider);
-                    self.externals.extend(provider.map(|provider| (child_ready, (path, provider))));
+                    if let Some(provider) = provider {
+                        self.externals.insert(child_ready, (path, provider));
+                    }
                     worker.manual
                 }
             };
@@ -174,7 +180,8 @@ impl Graph {
         for first in (0..blocked.len()).filter(|&step| blocked[step]) {
             let mut trail = Vec::new();
             let mut step = first;
-            while !std::mem::replace(&mut seen[step], true) {
+            while !seen[step] {
+                seen[step] = true;
                 trail.push(step);
                 step = self.needs[step].iter().copied().find(|&need| blocked[need]).unwrap_or(step);
             }

@@ -12,13 +12,13 @@ use crate::util::values::durations;
 /// `cannot run: `.
 pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     let groups: Vec<&Failover> = plans.iter().filter_map(|plan| plan.failover.as_ref()).collect();
-    let mut wrong = Vec::new();
+    let mut conflicts = Vec::new();
 
     for (n, second) in groups.iter().enumerate() {
         for first in &groups[..n] {
             let (a, b) = (&first.group.name, &second.group.name);
             if first.timing != second.timing {
-                wrong.push(format!(
+                conflicts.push(format!(
                     "{a} has the timing {} and {b} has {}: all groups on a node must use the same timing",
                     format_timing(first),
                     format_timing(second)
@@ -29,7 +29,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
                 first.addresses.iter().any(|other| other.ip == address.ip)
             };
             if let Some(address) = second.addresses.iter().find(twice) {
-                wrong.push(format!("{a} and {b} both have the address {}", address.ip));
+                conflicts.push(format!("{a} and {b} both have the address {}", address.ip));
             }
         }
     }
@@ -45,7 +45,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         for one in &together {
             for other in together.iter().filter(|other| one.group.apart.contains(&other.group.name))
             {
-                wrong.push(format!(
+                conflicts.push(format!(
                     "{} must be apart from {}, but `with` requires both on one node",
                     one.group.name, other.group.name
                 ));
@@ -57,13 +57,13 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         };
         if !first.group.nodes.iter().any(|node| shared(&node)) {
             let names: Vec<&str> = together.iter().map(|one| &*one.group.name).collect();
-            wrong.push(format!(
+            conflicts.push(format!(
                 "{} must run together, but their `nodes` have no node in common",
                 names.join(", ")
             ));
         }
     }
-    wrong
+    conflicts
 }
 
 /// Returns the indexes of the groups that must share a node with group `n`, directly or indirectly,

@@ -25,10 +25,12 @@ fn code_of(line: &str) -> String {
     let is_definition = line.split_once("()").is_some_and(|(name, _)| !name.contains(['#', '=']));
     let mut code = String::from(if is_definition { "function" } else { "" });
     for (at, part) in format!(" {line}").replace('\t', " ").split(['"', '\'']).enumerate() {
-        match (at % 2 == 1, part.split_once(" #")) {
-            (false, Some((before, _))) => return code + before,
-            _ => code.extend([part, " "]),
+        let is_quoted = at % 2 == 1;
+        if !is_quoted && let Some((before, _comment)) = part.split_once(" #") {
+            return code + before;
         }
+        code.push_str(part);
+        code.push(' ');
     }
     code
 }
@@ -74,7 +76,10 @@ impl Words {
     /// Reads a command of `worker`. A script with a relative path is looked for in `base`, unless
     /// that is empty.
     pub(super) fn read(command: &[String], worker: &WorkerPlan, base: &Path) -> Words {
-        let (false, [program, ..]) = (worker.tree_has_mounts, command) else {
+        if worker.tree_has_mounts {
+            return Words(Vec::new());
+        }
+        let Some(program) = command.first() else {
             return Words(Vec::new());
         };
         let variable =
@@ -83,9 +88,10 @@ impl Words {
         let mut words = split(&text);
 
         // Any other argument may be a file on a share that hangs.
-        let first = usize::from(command_line::is_shell(program));
-        let is_script =
-            |(at, it): &(usize, PathBuf)| *at <= first || hang::is_safe(it) || is_program(it);
+        let script_position = if command_line::is_shell(program) { 1 } else { 0 };
+        let is_script = |(at, it): &(usize, PathBuf)| {
+            *at <= script_position || hang::is_safe(it) || is_program(it)
+        };
         let inputs = words.clone().into_iter().filter(|word| !is_output_of(&text, word));
         let named = inputs.map(|word| base.join(word)).enumerate().filter(is_script);
         let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
@@ -96,7 +102,9 @@ impl Words {
 
         for word in words.clone() {
             let (name, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
-            words.extend(variable(name).map(|value| format!("{value}{rest}")));
+            if let Some(value) = variable(name) {
+                words.push(format!("{value}{rest}"));
+            }
         }
         // A path with spaces is an argument of its own.
         words.extend(command.iter().filter(|argument| argument.starts_with('/')).cloned());

@@ -91,22 +91,16 @@ impl MountCheck {
         let mut found = Vec::new();
         let mut check = |key: &'static str, path: &Path, effect: &str| {
             let Some(point) = bare.above(path) else { return };
-            if !self.declared.contains(&point.path)
-                && !self
-                    .mounters
-                    .iter()
-                    .any(|words| point.is_noauto || words.paths().any(|it| it == point.path))
-            {
+            let mounts_it =
+                |words: &Words| point.is_noauto || words.paths().any(|it| it == point.path);
+            if !self.declared.contains(&point.path) && !self.mounters.iter().any(mounts_it) {
                 found.push((key, format!("{point}, so {effect}")));
             }
         };
         for directory in worker.awaited_directories() {
             let is_listed = worker.directories.iter().any(|listed| listed == directory);
-            check(
-                if is_listed { "directories" } else { "working_directory" },
-                directory,
-                "the service waits for it",
-            );
+            let key = if is_listed { "directories" } else { "working_directory" };
+            check(key, directory, "the service waits for it");
         }
         for (key, output) in ["output", "stderr"].into_iter().zip(worker.outputs()) {
             if let Output::File { file, .. } = output {
@@ -180,9 +174,10 @@ fn noauto_disks() -> impl Iterator<Item = MountPoint> {
 /// Returns the mount points of the disks that a command unmounts, and that only one host may mount.
 pub(crate) fn disks_released_by(command: &[String], worker: &WorkerPlan) -> Vec<PathBuf> {
     if let Some(point) = proxy::unmount_target(command) {
-        return Vec::from_iter(
-            fstab::line_of(&point).filter(|line| !line.is_shareable()).map(|line| line.path),
-        );
+        return match fstab::line_of(&point) {
+            Some(line) if !line.is_shareable() => vec![line.path],
+            _ => Vec::new(),
+        };
     }
 
     let mut disks = noauto_disks().map(MountPoint::resolved).peekable();
@@ -221,7 +216,12 @@ pub(crate) fn uses_undeclared_disk(workers: &[WorkerPlan]) -> bool {
 pub(crate) fn directory_before_mount(worker: &WorkerPlan) -> Option<PathBuf> {
     let own = worker.working_directory.as_deref()?;
     let bare = first_bare(worker.awaited_directories().filter(|it| *it == own));
-    bare.and_then(|_| empty_directory()).or_else(|| Some(own.to_owned()))
+    if bare.is_some()
+        && let Some(empty) = empty_directory()
+    {
+        return Some(empty);
+    }
+    Some(own.to_owned())
 }
 
 /// Returns the working directory for an `after_stop` hook, which must not keep busy what it

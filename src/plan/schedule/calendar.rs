@@ -116,7 +116,10 @@ impl Calendar {
         let zone = match (own_zone, zone) {
             (Some(name), _) => Zone::named(name).map_err(CalendarError::Zone)?,
             (None, Some(zone)) => {
-                text.extend(zone.name.iter().map(|name| format!(" {name}")));
+                if let Some(name) = &zone.name {
+                    text.push(' ');
+                    text.push_str(name);
+                }
                 zone.clone()
             }
             (None, None) => Zone::of_host().map_err(CalendarError::Zone)?,

@@ -185,7 +185,9 @@ impl Expression {
             {
                 return Some(day * DAY + i64::from(time));
             }
-            (day, date, earliest) = (day + 1, date.tomorrow().ok()?, 0);
+            day += 1;
+            date = date.tomorrow().ok()?;
+            earliest = 0;
         }
         None
     }

@@ -73,8 +73,10 @@ impl JobLedger {
     pub(crate) fn open(&self, schedule: &Schedule, now: i64) -> Option<i64> {
         let first = self.next(schedule).filter(|first| *first <= now)?;
         let due = schedule.latest(first, now);
-        (Some(due) != self.last_run && (self.queued || !is_too_late(schedule, due, now)))
-            .then_some(due)
+        if Some(due) == self.last_run {
+            return None;
+        }
+        if self.queued || !is_too_late(schedule, due, now) { Some(due) } else { None }
     }
 
     /// Marks all due times up to `due` as settled.
@@ -163,7 +165,8 @@ impl JobLedger {
     /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle`
     /// instead of the previous run.
     pub(crate) fn unqueue(&mut self, obstacle: &str) {
-        if std::mem::take(&mut self.queued) {
+        if self.queued {
+            self.queued = false;
             self.obstacle = Some(format!("it waited for the previous run, and then {obstacle}"));
         }
     }
