@@ -26,7 +26,7 @@ pub(crate) fn has_own_settings() -> bool {
 pub(crate) fn directory() -> Option<PathBuf> {
     let trees = super::load(&[]).ok()?.settings.trees;
     if nix::unistd::geteuid().is_root()
-        || has_own_settings() && trees != Path::new(SYSTEM_DIRECTORY)
+        || (has_own_settings() && trees != Path::new(SYSTEM_DIRECTORY))
     {
         return Some(trees);
     }

@@ -47,33 +47,29 @@ impl Groups {
         let mut errors = Vec::new();
         for (key, list) in groups {
             let name: &str = key.get_ref();
-            let texts = list.get_ref().as_array().and_then(|list| {
-                list.iter()
-                    .map(|host| host.get_ref().as_str().map(str::to_owned))
-                    .collect::<Option<Vec<_>>>()
-            });
-            let hosts = match (check_host_name(name), texts) {
-                _ if name == ALL => {
-                    Err("this group name is reserved: it selects the hosts of all groups"
-                        .to_owned())
-                }
-                (Err(why), _) => Err(why.to_owned()),
-                (Ok(()), None) => Err("expected a list of host names".to_owned()),
-                (Ok(()), Some(hosts)) => {
-                    let check = |host: &String| {
-                        check_host_name(host).map_err(|why| format!("{host:?}: {why}"))
-                    };
-                    hosts.iter().try_for_each(check).map(|()| hosts.clone())
-                }
-            };
-
-            match hosts {
+            match read_group(name, list.get_ref()) {
                 Ok(hosts) => self.set(name, hosts),
                 Err(why) => errors.push((key.span().start, format!("hosts.{name}: {why}"))),
             }
         }
         errors
     }
+}
+
+/// Checks the name of a group, and returns its hosts.
+fn read_group(name: &str, list: &toml::de::DeValue<'_>) -> Result<Vec<String>, String> {
+    if name == ALL {
+        return Err("this group name is reserved: it selects the hosts of all groups".to_owned());
+    }
+    check_host_name(name)?;
+    let hosts: Option<Vec<String>> = list.as_array().and_then(|list| {
+        list.iter().map(|host| host.get_ref().as_str().map(str::to_owned)).collect()
+    });
+    let hosts = hosts.ok_or("expected a list of host names")?;
+    for host in &hosts {
+        check_host_name(host).map_err(|why| format!("{host:?}: {why}"))?;
+    }
+    Ok(hosts)
 }
 
 /// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh

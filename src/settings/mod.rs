@@ -42,6 +42,7 @@ pub(crate) use read::{file_to_edit, home, ignore_personal_file};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
+    // Directories and the socket.
     /// The directory of the tree files that run when no file is named.
     pub trees: PathBuf,
     /// The directory for sockets and run state. If empty, the default depends on the user.
@@ -51,6 +52,8 @@ pub struct Settings {
     /// The Unix group that may use the socket, in addition to root and the daemon's user. Empty
     /// for none.
     pub socket_group: String,
+
+    // Output and history.
     /// The format of events and service output on the console.
     pub format: Format,
     /// Whether to write to the systemd journal.
@@ -69,6 +72,8 @@ pub struct Settings {
     pub memory_lines: keys::Size,
     /// The size of the write queue for each of the disk, the journal and the console.
     pub memory_queue: keys::Size,
+
+    // The daemon.
     /// How long a running service that is in no tree gets to stop before it is killed.
     pub evict_within: keys::Span,
     /// Whether `woodward chaos` may inject faults.
@@ -76,6 +81,8 @@ pub struct Settings {
     /// How long an exiting daemon waits for pending writes to the disk, the journal and the
     /// console.
     pub flush_within: keys::Span,
+
+    // The cluster and etcd.
     /// The name of this node in its cluster. If empty, the host name is used; see
     /// [`Settings::node`].
     pub node: String,
@@ -97,6 +104,8 @@ pub struct Settings {
     pub failsafe_address: String,
     /// The file with the secret that authenticates failsafe messages.
     pub failsafe_key_file: PathBuf,
+
+    // Alerts and watchdogs.
     /// The email addresses that receive alerts, separated by commas. Empty for none.
     pub mail_to: String,
     /// The sender of alert emails. If empty, it is woodward at this host.
@@ -130,6 +139,8 @@ pub struct Settings {
     pub dead_man_every: keys::Span,
     /// The watchdog device that resets this host if services outlive its lease. Empty for none.
     pub watchdog_device: PathBuf,
+
+    // The web console.
     /// The address on which the web console listens.
     pub web_listen: std::net::SocketAddr,
     /// The host names under which browsers may reach the web console, separated by commas.
@@ -144,6 +155,8 @@ pub struct Settings {
     pub web_proxy_header: String,
     /// The file whose first line is the secret that authenticates the reverse proxy.
     pub web_proxy_secret: PathBuf,
+
+    // Other hosts.
     /// The command with which `-H` reaches a host.
     pub ssh_command: String,
     /// The command that runs woodward on other hosts.

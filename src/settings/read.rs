@@ -107,7 +107,9 @@ impl Sources {
         if !nix::unistd::geteuid().is_root() && !IGNORES_PERSONAL_FILE.load(Ordering::Relaxed) {
             let usual = || home().map(|home| home.join(".config"));
             let own = from("XDG_CONFIG_HOME").filter(|dir| dir.is_absolute()).or_else(usual);
-            files.extend(own.map(|dir| dir.join("woodward/woodward.toml")));
+            if let Some(dir) = own {
+                files.push(dir.join("woodward/woodward.toml"));
+            }
         }
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
@@ -119,23 +121,27 @@ impl Sources {
     /// Returns the layers in order of increasing precedence, and warnings about misspelled
     /// variables and ignored alert settings.
     pub(super) fn layers(&self, flags: &[Flag]) -> Result<(Vec<Layer>, Vec<String>), Refused> {
-        let mut wrong = Problems::default();
+        let mut problems = Problems::default();
         let mut layers = vec![defaults()];
-        layers.extend(self.read_files(&mut wrong));
-        let (environment, mut doubtful) = self.environment(&mut wrong);
-        layers.extend([environment, read_flags(flags, &mut wrong)]);
-        doubtful.extend(wrong.ignored);
-        if wrong.fatal.is_empty() { Ok((layers, doubtful)) } else { Err(Refused(wrong.fatal)) }
+        layers.extend(self.read_files(&mut problems));
+        let (environment, mut doubtful) = self.environment(&mut problems);
+        layers.extend([environment, read_flags(flags, &mut problems)]);
+        doubtful.extend(problems.ignored);
+        if problems.fatal.is_empty() {
+            Ok((layers, doubtful))
+        } else {
+            Err(Refused(problems.fatal))
+        }
     }
 
     #[cfg(not(feature = "config"))]
-    fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
+    fn read_files(&self, problems: &mut Problems) -> Vec<Layer> {
         let drop_ins = |file: &PathBuf| file.with_extension("toml.d").is_dir();
         let there = |file: &&PathBuf| self.named.is_some() || file.exists() || drop_ins(file);
         let files = self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref);
         // Naming /dev/null is the usual way to ask for no settings file at all.
         let has_settings = |file: &&PathBuf| file.as_os_str() != "/dev/null";
-        wrong.fatal.extend(files.iter().filter(there).filter(has_settings).map(|file| {
+        problems.fatal.extend(files.iter().filter(there).filter(has_settings).map(|file| {
             format!(
                 "{}: this build of woodward does not read settings files; use WOODWARD_* variables or --set",
                 file.display()
@@ -145,26 +151,27 @@ impl Sources {
     }
 
     #[cfg(feature = "config")]
-    fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
-        self.read_files_and_groups(wrong, &mut Groups::default())
+    fn read_files(&self, problems: &mut Problems) -> Vec<Layer> {
+        self.read_files_and_groups(problems, &mut Groups::default())
     }
 
     #[cfg(feature = "config")]
-    fn read_files_and_groups(&self, wrong: &mut Problems, groups: &mut Groups) -> Vec<Layer> {
+    fn read_files_and_groups(&self, problems: &mut Problems, groups: &mut Groups) -> Vec<Layer> {
         let mut layers = Vec::new();
         for file in self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref) {
-            layers.extend(read_file(file, self.named.is_some(), wrong, groups));
+            layers.extend(read_file(file, self.named.is_some(), problems, groups));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
             let mut files = crate::util::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
                 if error.kind() == std::io::ErrorKind::TimedOut {
-                    wrong.push(format!("{}: error: cannot read it: {error}", drop_ins.display()));
+                    problems
+                        .push(format!("{}: error: cannot read it: {error}", drop_ins.display()));
                 }
                 Vec::new()
             });
             files.retain(|file| is_toml(file));
             files.stable_sort();
-            layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong, groups)));
+            layers.extend(files.iter().filter_map(|file| read_file(file, true, problems, groups)));
         }
         layers
     }
@@ -178,15 +185,15 @@ impl Sources {
         groups
     }
 
-    fn environment(&self, wrong: &mut Problems) -> (Layer, Vec<String>) {
+    fn environment(&self, problems: &mut Problems) -> (Layer, Vec<String>) {
         let mut layer = Layer::default();
         let mut doubtful = Vec::new();
         for (name, value) in &self.environment {
             let Some(rest) = name.strip_prefix("WOODWARD_") else { continue };
             let Some(key) = keys::KEYS.iter().find(|key| key.variable() == *name) else {
                 let lower = rest.to_lowercase();
-                if let (false, Some(near)) =
-                    (NON_SETTING_VARIABLES.contains(&rest), nearest(&lower, keys::names()))
+                if !NON_SETTING_VARIABLES.contains(&rest)
+                    && let Some(near) = nearest(&lower, keys::names())
                 {
                     doubtful.push(format!(
                         "{name} is not a setting; did you mean WOODWARD_{}?",
@@ -197,7 +204,7 @@ impl Sources {
             };
             match key.check(value) {
                 Ok(()) => layer.0.push(setting(key.name, value, name)),
-                Err(why) => wrong.invalid(key.name, name, &why),
+                Err(why) => problems.invalid(key.name, name, &why),
             }
         }
         (layer, doubtful)
@@ -213,14 +220,14 @@ fn setting(key: &str, value: &str, origin: &str) -> Setting {
     Setting { key: key.to_owned(), value: value.to_owned(), origin: origin.to_owned() }
 }
 
-fn read_flags(flags: &[Flag], wrong: &mut Problems) -> Layer {
+fn read_flags(flags: &[Flag], problems: &mut Problems) -> Layer {
     let mut layer = Layer::default();
     for (name, value) in flags {
         let flag = || format!("--set {name}={}", setting(name, value, "").masked().value);
         match keys::find(name).map(|key| key.check(value)) {
             Some(Ok(())) => layer.0.push(setting(name, value, "--set")),
-            Some(Err(why)) => wrong.invalid(name, &flag(), &why),
-            None => wrong.invalid(name, &flag(), &unknown_key_message(name)),
+            Some(Err(why)) => problems.invalid(name, &flag(), &why),
+            None => problems.invalid(name, &flag(), &unknown_key_message(name)),
         }
     }
     layer
@@ -238,10 +245,10 @@ fn unknown_key_message(name: &str) -> String {
 fn read_file(
     file: &std::path::Path,
     must_be_there: bool,
-    wrong: &mut Problems,
+    problems: &mut Problems,
     groups: &mut Groups,
 ) -> Option<Layer> {
-    use toml::de::{DeTable, DeValue};
+    use toml::de::DeTable;
 
     use crate::util::input::limits::ERRORS;
 
@@ -253,7 +260,7 @@ fn read_file(
         }
         Err(error) => {
             let why = error.to_string();
-            wrong.push(format!(
+            problems.push(format!(
                 "{name}: error: cannot read it: {}",
                 why.split(" (os").next().unwrap_or(&why)
             ));
@@ -264,13 +271,13 @@ fn read_file(
     let text = match encoding::decode(&bytes) {
         Ok(text) => text,
         Err(why) => {
-            wrong.push(format!("{name}: error: cannot read it: {why}"));
+            problems.push(format!("{name}: error: cannot read it: {why}"));
             return None;
         }
     };
 
     if let Err(exceeded) = crate::util::input::check_toml(&text) {
-        wrong.push(format!("{name}: error: cannot read it: {exceeded}"));
+        problems.push(format!("{name}: error: cannot read it: {exceeded}"));
         return None;
     }
 
@@ -283,12 +290,12 @@ fn read_file(
     };
 
     if let Err(exceeded) = ERRORS.check(errors.len().max(table.get_ref().len())) {
-        wrong.push(format!("{name}: error: cannot read it: {exceeded}"));
+        problems.push(format!("{name}: error: cannot read it: {exceeded}"));
         return None;
     }
     for error in &errors {
         let (line, column) = place(error.span().map_or(0, |span| span.start));
-        wrong.push(format!(
+        problems.push(format!(
             "{name}:{line}:{column}: error: {}",
             crate::util::diagnostic::toml_message(error).replace('\n', ", ")
         ));
@@ -307,53 +314,50 @@ fn read_file(
         if key == "hosts" {
             for (at, why) in groups.read(value) {
                 let (line, column) = place(at);
-                wrong.push(format!("{name}:{line}:{column}: error: {why}"));
+                problems.push(format!("{name}:{line}:{column}: error: {why}"));
             }
             continue;
         }
 
-        let known = keys::find(key).ok_or_else(|| unknown_key_message(key));
-        let value = known.and_then(|known| {
-            let text = match value.get_ref() {
-                DeValue::String(text) => text.to_string(),
-                DeValue::Integer(number) => number.to_string(),
-                DeValue::Boolean(word) => {
-                    let own = if *word { "on" } else { "off" };
-                    let is_known =
-                        matches!(known.takes, keys::Takes::Word(words) if words.contains(&own));
-                    if is_known { own.to_owned() } else { word.to_string() }
-                }
-                DeValue::Array(list) if known.takes.is_list() => {
-                    let text = |value: &toml::Spanned<DeValue<'_>>| {
-                        value.get_ref().as_str().map(str::to_owned)
-                    };
-                    let texts: Option<Vec<String>> = list.iter().map(text).collect();
-                    let texts =
-                        texts.ok_or_else(|| format!("{key}: expected a list of strings"))?;
-                    if key == "webhook_headers" {
-                        super::headers::check_list(&texts)
-                            .map_err(|why| format!("{key}: {why}"))?;
-                    }
-                    texts.join(", ")
-                }
-                _ => {
-                    return Err(format!(
-                        "{key}: wrong type of value; allowed: {}",
-                        known.takes.allowed()
-                    ));
-                }
-            };
-
-            if encoding::has_raw_bytes(&text) {
-                return Err(format!("{key}: the value is not valid UTF-8; save the file as UTF-8"));
-            }
-            known.check(&text).map(|()| text).map_err(|why| format!("{key}: {why}"))
-        });
-
-        match value {
+        match read_value(key, value.get_ref()) {
             Ok(value) => layer.0.push(setting(key, &value, &format!("{name}:{line}"))),
-            Err(why) => wrong.invalid(key, &format!("{name}:{line}:{column}"), &why),
+            Err(why) => problems.invalid(key, &format!("{name}:{line}:{column}"), &why),
         }
     }
     Some(layer)
+}
+
+/// Checks the value of a key in a file, and returns it as the text that a flag would have.
+#[cfg(feature = "config")]
+fn read_value(key: &str, value: &toml::de::DeValue<'_>) -> Result<String, String> {
+    use toml::de::DeValue;
+
+    let known = keys::find(key).ok_or_else(|| unknown_key_message(key))?;
+    let text = match value {
+        DeValue::String(text) => text.to_string(),
+        DeValue::Integer(number) => number.to_string(),
+        DeValue::Boolean(word) => {
+            let own = if *word { "on" } else { "off" };
+            let is_known = matches!(known.takes, keys::Takes::Word(words) if words.contains(&own));
+            if is_known { own.to_owned() } else { word.to_string() }
+        }
+        DeValue::Array(list) if known.takes.is_list() => {
+            let text =
+                |value: &toml::Spanned<DeValue<'_>>| value.get_ref().as_str().map(str::to_owned);
+            let texts: Option<Vec<String>> = list.iter().map(text).collect();
+            let texts = texts.ok_or_else(|| format!("{key}: expected a list of strings"))?;
+            if key == "webhook_headers" {
+                super::headers::check_list(&texts).map_err(|why| format!("{key}: {why}"))?;
+            }
+            texts.join(", ")
+        }
+        _ => {
+            return Err(format!("{key}: wrong type of value; allowed: {}", known.takes.allowed()));
+        }
+    };
+
+    if encoding::has_raw_bytes(&text) {
+        return Err(format!("{key}: the value is not valid UTF-8; save the file as UTF-8"));
+    }
+    known.check(&text).map(|()| text).map_err(|why| format!("{key}: {why}"))
 }
