@@ -64,11 +64,10 @@ impl Account {
 
         // An entry can also deny a right that all others have.
         let Some(list) = access_control_list(handle) else {
-            return if by_group != by_others && self.is_in_group(file.gid()) {
-                by_group
-            } else {
-                by_others
-            };
+            if by_group != by_others && self.is_in_group(file.gid()) {
+                return by_group;
+            }
+            return by_others;
         };
         let own = list.iter().find(|(tag, _, id)| *tag == ACL_USER && *id == self.0);
         let of_group = |(tag, _, id): &&(u16, u16, u32)| match *tag {
@@ -76,8 +75,10 @@ impl Account {
             ACL_GROUP => self.is_in_group(*id),
             _ => false,
         };
-        let entries: Vec<_> =
-            own.map_or_else(|| list.iter().filter(of_group).collect(), |own| vec![own]);
+        let entries: Vec<_> = match own {
+            Some(own) => vec![own],
+            None => list.iter().filter(of_group).collect(),
+        };
 
         if entries.is_empty() {
             return by_others;
@@ -87,10 +88,12 @@ impl Account {
 
     /// Returns whether the account can rename and replace everything in a directory.
     pub fn controls(self, directory: &Handle) -> bool {
-        directory.metadata.uid() == self.0
-            || !is_sticky(&directory.metadata)
-                && self.may(Right::Write, directory)
-                && self.may(Right::Search, directory)
+        if directory.metadata.uid() == self.0 {
+            return true;
+        }
+        !is_sticky(&directory.metadata)
+            && self.may(Right::Write, directory)
+            && self.may(Right::Search, directory)
     }
 
     fn is_in_group(self, gid: u32) -> bool {

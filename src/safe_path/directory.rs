@@ -162,11 +162,13 @@ impl Directory {
                 self.links.search(&self.handle);
             }
 
-            let mut found = match (self.look_up(&name, is_file)?, new.filter(|_| may_be_created)) {
+            let mut found = match (self.look_up(&name, is_file)?, new) {
                 (Some(found), _) => found,
                 (None, _) if is_file => return Ok((name, None, via)),
-                (None, Some(new)) => self.create_directory(&name, new, rest.is_empty())?,
-                (None, None) => return Err(Errno::ENOENT.into()),
+                (None, Some(new)) if may_be_created => {
+                    self.create_directory(&name, new, rest.is_empty())?
+                }
+                (None, _) => return Err(Errno::ENOENT.into()),
             };
 
             let is_followed = found.metadata.is_symlink() && !(is_file && last == Last::Keep);
@@ -175,7 +177,9 @@ impl Directory {
                 // have no name.
                 self.links.jump();
                 found = Handle::open(&*self, &name, OFlag::empty())?;
-                via = if is_file { Via::Descriptor } else { via };
+                if is_file {
+                    via = Via::Descriptor;
+                }
             } else if is_followed {
                 links_followed += 1;
                 if links_followed > MAX_LINKS {
@@ -196,7 +200,9 @@ impl Directory {
                     true,
                     may_be_created,
                 ));
-                via = if is_file { Via::Link } else { via };
+                if is_file {
+                    via = Via::Link;
+                }
                 continue;
             }
 

@@ -240,12 +240,11 @@ impl Entry {
         self.directory.require_changeable()?;
         self.check(socket, Right::Write, Accept::Socket)?;
 
+        let is_other_mode = socket.metadata.mode() & 0o7777 != mode;
         // Before Linux 6.6, only `/proc` can change the mode of a file that is open as a place.
-        if socket.metadata.mode() & 0o7777 != mode
-            && self.directory.can_be_replaced(&socket.metadata)
-        {
+        if is_other_mode && self.directory.can_be_replaced(&socket.metadata) {
             fs::set_permissions(socket.proc_path(), Permissions::from_mode(mode))?;
-        } else if socket.metadata.mode() & 0o7777 != mode {
+        } else if is_other_mode {
             let mode = Mode::from_bits_truncate(mode);
             fchmodat(&self.directory, self.name(), mode, FchmodatFlags::FollowSymlink)?;
         }

@@ -54,7 +54,10 @@ impl ForeignLinks {
 
         // The kernel does not apply `fs.protected_symlinks` to a walk by descriptor.
         let is_public = account::is_sticky(directory) && account::is_world_writable(directory);
-        if let Some(owner) = owner.filter(|_| is_public && link.uid() != directory.uid()) {
+        if let Some(owner) = owner
+            && is_public
+            && link.uid() != directory.uid()
+        {
             return Err(refusal(format!(
                 "the symbolic link {} belongs to {owner}, and every user can write to its directory; {REMEDY}",
                 path.display()

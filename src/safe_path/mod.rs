@@ -73,10 +73,13 @@ pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
 /// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the
 /// way and on the last directory, so directories without links need not be examined one by one.
 fn resolve_to_read(path: &Path) -> io::Result<Entry> {
-    match (path.file_name(), path.parent().map_or(Ok(None), Directory::without_links)?) {
-        (Some(name), Some(directory)) => directory.walk(name.as_ref(), Last::Follow, None),
-        _ => resolve(path),
+    if let Some(parent) = path.parent()
+        && let Some(directory) = Directory::without_links(parent)?
+        && let Some(name) = path.file_name()
+    {
+        return directory.walk(name.as_ref(), Last::Follow, None);
     }
+    resolve(path)
 }
 
 /// Opens a regular file for reading.
