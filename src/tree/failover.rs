@@ -66,20 +66,8 @@ pub(super) fn read(
     }
 
     let pacemaker = failover.keyword("engine") == Some("pacemaker");
-    for key in ETCD_ONLY_KEYS.iter().filter(|_| pacemaker) {
-        if let Some(span) = failover.span(key) {
-            let message = format!(
-                "`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this"
-            );
-            vars.report
-                .warning(span, message)
-                .hint("see docs/guides/pacemaker.md for the Pacemaker equivalent");
-        }
-    }
-    if let Some(span) = settings.span("before_move").filter(|_| pacemaker) {
-        let message =
-            "`before_move` is never run with `engine = \"pacemaker\"`: Pacemaker moves the tree";
-        vars.report.warning(span, message);
+    if pacemaker {
+        warn_about_keys_that_pacemaker_ignores(vars, settings, failover);
     }
     check_exhausted(vars, tree, settings, id);
 
@@ -132,6 +120,28 @@ pub(super) fn read(
         },
         before_move,
     })
+}
+
+fn warn_about_keys_that_pacemaker_ignores(
+    vars: &mut Variables,
+    settings: &DecodedTable,
+    failover: &DecodedTable,
+) {
+    for key in ETCD_ONLY_KEYS {
+        if let Some(span) = failover.span(key) {
+            let message = format!(
+                "`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this"
+            );
+            vars.report
+                .warning(span, message)
+                .hint("see docs/guides/pacemaker.md for the Pacemaker equivalent");
+        }
+    }
+    if let Some(span) = settings.span("before_move") {
+        let message =
+            "`before_move` is never run with `engine = \"pacemaker\"`: Pacemaker moves the tree";
+        vars.report.warning(span, message);
+    }
 }
 
 /// Returns whether the root's `[failover]` table turns failsafe mode on.
@@ -219,8 +229,9 @@ impl FailoverReader<'_> {
             wait: time("wait", Timing::NORMAL.wait),
         };
         let complete = table.entries.len() == self.written.get("timing").map_or(0, entry_count);
-        if let (Err(why), true, Some(span)) =
-            (timing.check(), complete, self.settings.span("timing"))
+        if let Err(why) = timing.check()
+            && complete
+            && let Some(span) = self.settings.span("timing")
         {
             let hint = "compare with the presets (beat, hold, wait): fast is 200ms, 1200ms, 1500ms; normal is 500ms, 2500ms, 3s; calm is 2s, 20s, 25s";
             self.vars
@@ -285,14 +296,21 @@ impl FailoverReader<'_> {
     /// Reads the fencing policy and the fence agents.
     fn fencing(&mut self, nodes: &[Name]) -> (Fencing, Vec<Agent>) {
         let tables = self.settings.tables("fencing");
-        let Some(span) = self.settings.span("fencing").filter(|_| !tables.is_empty()) else {
+        if tables.is_empty() {
+            return (Fencing::None, Vec::new());
+        }
+        let Some(span) = self.settings.span("fencing") else {
             return (Fencing::None, Vec::new());
         };
 
         let mut agents = Vec::new();
         let mut policies: Vec<&str> = Vec::new();
         for table in tables {
-            policies.extend(table.keyword("policy").filter(|word| !policies.contains(word)));
+            if let Some(policy) = table.keyword("policy")
+                && !policies.contains(&policy)
+            {
+                policies.push(policy);
+            }
             let Some(command) = table.strings("command") else {
                 if table.get("command").is_none() {
                     self.vars
@@ -342,7 +360,10 @@ impl FailoverReader<'_> {
 
         let required = policies.first().is_none_or(|policy| *policy == "required");
         let forgotten = nodes.iter().find(|node| !agents.iter().any(|agent| agent.fences(node)));
-        if let Some(node) = forgotten.filter(|_| required && !agents.is_empty()) {
+        if let Some(node) = forgotten
+            && required
+            && !agents.is_empty()
+        {
             let message = format!(
                 "no agent can fence {node}: if it fails, no other node takes over the tree"
             );
@@ -357,13 +378,10 @@ impl FailoverReader<'_> {
     /// Returns whether `policy` is `strict`. If it is, reports the keys that would make the group
     /// unsafe on any node.
     fn strict(&mut self) -> bool {
-        let Some(span) = self
-            .settings
-            .span("policy")
-            .filter(|_| self.settings.keyword("policy") == Some("strict"))
-        else {
+        let Some(span) = self.settings.span("policy") else { return false };
+        if self.settings.keyword("policy") != Some("strict") {
             return false;
-        };
+        }
         if let (Some(TypedValue::Boolean(false)), Some(at)) =
             (self.settings.get("gate"), self.settings.span("gate"))
         {

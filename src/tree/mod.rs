@@ -214,12 +214,7 @@ fn read_with(
     options: &Options,
     record: Record,
 ) -> (Reading, TreeKeys) {
-    vars.host.clone_from(&options.host);
-    vars.files = options.files.clone();
-    vars.flags.clone_from(&options.vars);
-    vars.report.strict = options.strict;
-    vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
-    vars.environment.clone_from(&options.environment);
+    apply_options(&mut vars, path, options);
 
     let scope = vars.new_scope();
     let tree = syntax::layers::read_tree(&mut vars, path, scope, None);
@@ -229,7 +224,7 @@ fn read_with(
     reader.child_keys = (record == Record::Unformatted).then(Vec::new);
 
     let mut known = Vec::new();
-    let tree = tree.and_then(|tree| {
+    let root = tree.and_then(|tree| {
         checks::rules::check_as_written(
             &mut reader.vars,
             &tree,
@@ -267,33 +262,31 @@ fn read_with(
 
     let add = |version, digest: &u64| fnv1a_continued(version, &digest.to_le_bytes());
     let version = digests.iter().fold(vars.report.sources.version(), add);
-    let plan = tree.filter(|_| !failed).map(|(tree, mut failover, before_apply)| Plan {
-        before_apply,
-        secrets: Vec::new(),
-        tree,
-        workers,
-        supervisors,
-        left_out,
-        pacemaker: failover.take_if(|failover| failover.pacemaker),
-        failover,
-        at: None,
-        version,
-    });
-    let mut plan = plan.and_then(|plan| select_subtree(plan, options.at.as_deref(), &mut vars));
-    plan.iter_mut().for_each(Plan::bind_to_keeper);
+    let mut plan = match root {
+        Some((tree, mut failover, before_apply)) if !failed => {
+            let whole = Plan {
+                before_apply,
+                secrets: Vec::new(),
+                tree,
+                workers,
+                supervisors,
+                left_out,
+                pacemaker: failover.take_if(|failover| failover.pacemaker),
+                failover,
+                at: None,
+                version,
+            };
+            select_subtree(whole, options.at.as_deref(), &mut vars)
+        }
+        _ => None,
+    };
+    if let Some(plan) = &mut plan {
+        plan.bind_to_keeper();
+    }
 
     let mut written = written.unwrap_or_default();
     let (sources, mut diagnostics) = std::mem::take(&mut vars.report).finish();
-    let mut secrets = vars.used_secrets();
-    for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
-        let text = variable
-            .value
-            .parse()
-            .ok()
-            .and_then(|value: toml::Value| value.as_str().map(str::to_owned));
-        // A very short value would match unrelated text.
-        secrets.extend(text.filter(|text| text.len() >= 4));
-    }
+    let mut secrets = secrets_to_mask(&vars, &known);
 
     for diagnostic in &mut diagnostics {
         diagnostic.message = hide(&secrets, &diagnostic.message);
@@ -318,15 +311,46 @@ fn read_with(
     (Reading { plan, diagnostics, said: written, variables: known }, keys)
 }
 
+/// Gives `vars` the options with which the tree file at `path` is read.
+fn apply_options(vars: &mut Variables, path: &Path, options: &Options) {
+    vars.host.clone_from(&options.host);
+    vars.files = options.files.clone();
+    vars.flags.clone_from(&options.vars);
+    vars.report.strict = options.strict;
+    vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
+    vars.environment.clone_from(&options.environment);
+}
+
+/// Returns the secret environment values that the tree uses, and the values of the root's variables
+/// that have a secret name.
+fn secrets_to_mask(vars: &Variables, known: &[Known]) -> Vec<String> {
+    let mut secrets = vars.used_secrets();
+    for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
+        let text = variable
+            .value
+            .parse()
+            .ok()
+            .and_then(|value: toml::Value| value.as_str().map(str::to_owned));
+        // A very short value would match unrelated text.
+        if let Some(text) = text
+            && text.len() >= 4
+        {
+            secrets.push(text);
+        }
+    }
+    secrets
+}
+
 /// The name of the layer in which `woodward set --save` stores limits.
 pub(crate) const OVERRIDE_LAYER: &str = "99-set.toml";
 
 /// Names the command that removes a damaged or outdated layer that woodward has written itself.
 fn offer_to_discard_overrides(diagnostic: &mut Diagnostic) {
-    let file =
-        diagnostic.place.as_ref().filter(|place| Path::new(&place.file).ends_with(OVERRIDE_LAYER));
-    let file = file.and_then(|place| std::path::absolute(&place.file).ok());
-    if let Some(file) = file.filter(|_| diagnostic.severity == Severity::Error) {
+    if let Some(place) = &diagnostic.place
+        && Path::new(&place.file).ends_with(OVERRIDE_LAYER)
+        && let Ok(file) = std::path::absolute(&place.file)
+        && diagnostic.severity == Severity::Error
+    {
         let file = crate::util::values::shell_quote(&[file.display().to_string()]);
         diagnostic
             .hint(format!("correct or discard these limits from `woodward set --save`: rm {file}"));
@@ -336,12 +360,14 @@ fn offer_to_discard_overrides(diagnostic: &mut Diagnostic) {
 /// Restricts the plan to the subtree at `at`, if one is requested.
 fn select_subtree(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<Plan> {
     let Some(at) = at else { return Some(plan) };
-    cut::at(&plan, at)
-        .map_err(|error| {
+    match cut::at(&plan, at) {
+        Ok(subtree) => Some(subtree),
+        Err(error) => {
             let hint = error.instead.as_ref().map(|instead| format!("try --at {instead}"));
             vars.report.without_span(Severity::Error, error.to_string()).maybe_hint(hint);
-        })
-        .ok()
+            None
+        }
+    }
 }
 
 /// Declares the root's variables. Flags override the environment, which overrides the file.
@@ -418,12 +444,8 @@ fn override_variable(
         return;
     }
 
-    let like = match tree
-        .get("vars")
-        .and_then(Value::table)
-        .and_then(|vars| vars.get(name))
-        .map(|value| &default_value(value).data)
-    {
+    let declared = tree.get("vars").and_then(Value::table).and_then(|vars| vars.get(name));
+    let like = match declared.map(|value| &default_value(value).data) {
         Some(Data::Integer(_)) => Datum::Integer(0),
         Some(Data::Boolean(_)) => Datum::Boolean(false),
         Some(Data::List(_)) => Datum::List(Vec::new()),

@@ -42,7 +42,9 @@ pub fn spec(
         Some("park") => Exhausted::Park,
         Some("reboot") => Exhausted::Reboot,
         Some("failover") => {
-            if let Some(entry) = written.entry("exhausted").filter(|_| !group) {
+            if let Some(entry) = written.entry("exhausted")
+                && !group
+            {
                 vars.report
                     .error(entry.value.span, "`exhausted = \"failover\"` needs a [failover] table");
             }
@@ -55,7 +57,9 @@ pub fn spec(
     };
 
     let retry_after = settings.duration("retry_after");
-    if let Some(span) = settings.span("retry_after").filter(|_| exhausted != Exhausted::Park) {
+    if let Some(span) = settings.span("retry_after")
+        && exhausted != Exhausted::Park
+    {
         vars.report.error(span, "`retry_after` has no effect without `exhausted = \"park\"`");
     }
 

@@ -200,5 +200,8 @@ fn try_listening(path: &Path) -> io::Result<()> {
 
 /// The service creates the file of a probe, so only a refusal on the way to it counts.
 fn try_probe(path: &Path) -> io::Result<()> {
-    safe_path::metadata(path).err().filter(safe_path::is_refusal).map_or(Ok(()), Err)
+    match safe_path::metadata(path) {
+        Err(error) if safe_path::is_refusal(&error) => Err(error),
+        _ => Ok(()),
+    }
 }

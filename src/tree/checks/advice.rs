@@ -155,9 +155,10 @@ pub fn worker(
     }
     warn_about_literal_variables(report, own, plan);
 
-    let ends_all = plan.kill_mode() != KillMode::Process;
-    if let Some(instead) =
-        background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none())
+    let kills_leftovers = plan.kill_mode() != KillMode::Process;
+    if let Some(instead) = background::instead(&plan.command)
+        && kills_leftovers
+        && plan.unit.is_none()
     {
         let message = format!(
             "{program} goes into the background, where it is killed as soon as the main process of {} exits; without cgroups, it may instead keep running unsupervised",
@@ -168,7 +169,9 @@ pub fn worker(
 
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
-        programs.disks.extend(plan.mount.as_deref().map(fstab::resolve));
+        if let Some(point) = &plan.mount {
+            programs.disks.push(fstab::resolve(point));
+        }
         check_host(report, programs, settings, plan);
         check_busy(report, programs, settings, plan);
     }
@@ -216,13 +219,11 @@ fn warn_about_literal_variables(report: &mut Report, own: &Table, plan: &WorkerP
 }
 
 fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
-    let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
+    let Some(environment) = table.get("environment").and_then(Value::table) else { return };
     let is_elsewhere =
         |value: &Value| value.text().is_some_and(|text| text.is_empty() || text.contains("${"));
-    for entry in entries
-        .into_iter()
-        .flatten()
-        .filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value))
+    for entry in
+        environment.entries.iter().filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value))
     {
         report
             .warning(
@@ -294,7 +295,9 @@ fn check_busy(
 ) {
     let (Some(table), Some(busy)) = (settings.table("busy"), &plan.busy) else { return };
 
-    for key in ["exec", "drain", "resume"].into_iter().filter(|_| plan.container.is_none()) {
+    // The commands of a container run inside it, and not on this host.
+    let keys: &[&str] = if plan.container.is_none() { &["exec", "drain", "resume"] } else { &[] };
+    for &key in keys {
         let (Some(span), Some(command)) = (table.span(key), table.strings(key)) else { continue };
         // A name with `@` is a closure of the embedding program.
         let Some(program) = command.first().filter(|name| !name.starts_with('@')) else { continue };
@@ -484,7 +487,13 @@ impl Programs {
             )
             .map(|found| found.is_err())
         });
-        is_missing.as_ref().map_err(|path| report_unresponsive(report, span, path)) == Ok(&true)
+        match is_missing {
+            Ok(is_missing) => *is_missing,
+            Err(path) => {
+                report_unresponsive(report, span, path);
+                false
+            }
+        }
     }
 }
 

@@ -23,8 +23,11 @@ pub struct MountKeys(HashMap<(usize, &'static str), Span>);
 
 impl MountKeys {
     pub fn add(&mut self, service: usize, settings: &DecodedTable) {
-        self.0
-            .extend(KEYS.into_iter().filter_map(|key| Some(((service, key), settings.span(key)?))));
+        for key in KEYS {
+            if let Some(span) = settings.span(key) {
+                self.0.insert((service, key), span);
+            }
+        }
     }
 
     fn span(&self, service: usize, key: &'static str) -> Option<Span> {
@@ -103,7 +106,9 @@ fn check_failover(report: &mut Report, span: Span, point: &Path, failover: &Fail
             .warning(span, message)
             .hint("add `fencing` to [failover]: two mounts of one disk destroy its data");
     }
-    if let Some(line) = line.filter(|line| !line.is_noauto) {
+    if let Some(line) = line
+        && !line.is_noauto
+    {
         report.warning(span, format!("a standby would mount {} by itself", point.display())).hint(
             format!("give {} the option `noauto` and no automount, on every node", line.place()),
         );

@@ -19,8 +19,8 @@ pub(super) struct Siblings<'a> {
 }
 
 /// Fills in `optional_after` in the specification of a child, whose `after` must be complete.
-pub(super) fn check(reader: &mut Reader, made: &mut PlannedChild, siblings: &Siblings<'_>) {
-    let Some(&(_, first)) = made.named.optional_after.first() else { return };
+pub(super) fn check(reader: &mut Reader, planned: &mut PlannedChild, siblings: &Siblings<'_>) {
+    let Some(&(_, first)) = planned.named.optional_after.first() else { return };
     if siblings.order == Order::Listed {
         reader
             .report()
@@ -29,13 +29,14 @@ pub(super) fn check(reader: &mut Reader, made: &mut PlannedChild, siblings: &Sib
         return;
     }
 
-    let path = &made.path;
-    let written: HashSet<&str> = made.named.after.iter().map(|(name, _)| name.as_str()).collect();
+    let path = &planned.path;
+    let written: HashSet<&str> =
+        planned.named.after.iter().map(|(name, _)| name.as_str()).collect();
     // An init step is in `after` without being written there.
-    let mut listed: HashSet<&str> = made.child.after.iter().map(|id| &**id).collect();
+    let mut listed: HashSet<&str> = planned.child.after.iter().map(|id| &**id).collect();
     let mut ids = Vec::new();
-    for (name, span) in &made.named.optional_after {
-        if **name == *made.child.id {
+    for (name, span) in &planned.named.optional_after {
+        if **name == *planned.child.id {
             reader.report().error(*span, format!("{path} lists itself in `optional_after`"));
         } else if written.contains(name.as_str()) {
             reader
@@ -69,5 +70,5 @@ pub(super) fn check(reader: &mut Reader, made: &mut PlannedChild, siblings: &Sib
             });
         }
     }
-    made.child.set_optional_after(ids);
+    planned.child.set_optional_after(ids);
 }

@@ -36,7 +36,9 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
 
             let relative = !path.is_empty() && !path.starts_with(['/', '~', '$', '@']);
             let first = plan.working_directory.is_none() || key.key.name == "working_directory";
-            if floating && !inside && relative && first && (!is_command || path.contains('/')) {
+            // A program without a slash is searched for in `PATH`.
+            let is_searched = is_command && !path.contains('/');
+            if floating && !inside && relative && first && !is_searched {
                 let begins = path.strip_prefix("./").unwrap_or(&path);
                 let hint = if begins == "." {
                     "write ${dir}".to_owned()
@@ -55,8 +57,8 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
         }
     }
 
-    let entries = own.get("environment").and_then(Value::table).map(|table| &table.entries);
-    for entry in entries.into_iter().flatten() {
+    let Some(environment) = own.get("environment").and_then(Value::table) else { return };
+    for entry in &environment.entries {
         if let Data::Text(text) = &entry.value.data {
             warn_unexpanded(vars, plan, entry.value.span, text, false);
         }
@@ -72,7 +74,9 @@ fn paths_in_key(settings: &DecodedTable, key: ServiceKey, is_command: bool) -> V
         match table.get(name) {
             Some(TypedValue::Text(text)) => all.push((span, text.clone())),
             Some(TypedValue::Strings(words)) if is_command => {
-                all.extend(words.first().map(|word| (span, word.clone())))
+                if let Some(program) = words.first() {
+                    all.push((span, program.clone()));
+                }
             }
             Some(TypedValue::Strings(paths)) => {
                 all.extend(paths.iter().map(|path| (span, path.clone())))
@@ -112,7 +116,9 @@ fn warn_unexpanded(
     let known = command_line::variables(text)
         .find(|name| vars.environment.contains_key(*name))
         .map(str::to_owned);
-    if let Some(name) = known.filter(|_| !is_command) {
+    if let Some(name) = known
+        && !is_command
+    {
         vars.report
             .warning(span, format!("${name} is used literally: no shell expands it"))
             .hint(format!("write ${{env.{name}}}"));

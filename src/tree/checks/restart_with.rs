@@ -9,15 +9,19 @@ use crate::tree::expansion::expand::{PlannedChild, Reader};
 
 /// Fills in `restart_with` in each child's specification, whose `after` must be complete.
 /// `left_out` has the siblings that the tree does not include, which both keys may name.
-pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &BTreeSet<String>) {
+pub(super) fn check(
+    reader: &mut Reader,
+    children: &mut [PlannedChild],
+    left_out: &BTreeSet<String>,
+) {
     let is_temporary = |child: &Child| child.restart == Restart::Temporary;
-    let temporary = made.iter().filter(|made| is_temporary(&made.child));
-    let temporary: HashSet<Box<str>> = temporary.map(|made| made.child.id.clone()).collect();
+    let temporary = children.iter().filter(|planned| is_temporary(&planned.child));
+    let temporary: HashSet<Box<str>> = temporary.map(|planned| planned.child.id.clone()).collect();
 
-    for made in made {
-        let Some(&(_, first)) = made.named.restart_with.first() else { continue };
-        if made.child.is_job() || is_temporary(&made.child) {
-            let (what, hint) = if made.child.is_job() {
+    for planned in children {
+        let Some(&(_, first)) = planned.named.restart_with.first() else { continue };
+        if planned.child.is_job() || is_temporary(&planned.child) {
+            let (what, hint) = if planned.child.is_job() {
                 ("a scheduled job, which runs only when it is due", "remove `restart_with`")
             } else {
                 (
@@ -25,26 +29,26 @@ pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &B
                     "set restart = \"transient\", or remove `restart_with`",
                 )
             };
-            let message = format!("{}: `restart_with` does not apply to {what}", made.path);
+            let message = format!("{}: `restart_with` does not apply to {what}", planned.path);
             reader.report().error(first, message).hint(hint);
             continue;
         }
 
         let written: HashSet<&str> =
-            made.named.after.iter().map(|(name, _)| name.as_str()).collect();
+            planned.named.after.iter().map(|(name, _)| name.as_str()).collect();
         let mut followed = HashSet::new();
         for (name, span) in
-            made.named.restart_with.iter().filter(|(name, _)| !left_out.contains(name))
+            planned.named.restart_with.iter().filter(|(name, _)| !left_out.contains(name))
         {
             if !written.contains(name.as_str()) {
                 let message = format!(
                     "{} cannot restart with \"{name}\", which is not in its `after`",
-                    made.path
+                    planned.path
                 );
                 reader.report().error(*span, message).hint(format!("add \"{name}\" to `after`"));
             } else if temporary.contains(name.as_str()) {
                 let message =
-                    format!("{} cannot restart with \"{name}\", which is temporary", made.path);
+                    format!("{} cannot restart with \"{name}\", which is temporary", planned.path);
                 reader
                     .report()
                     .error(*span, message)
@@ -54,14 +58,15 @@ pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &B
             }
         }
 
-        let ids = made.child.after.iter().filter(|id| followed.contains(&***id)).cloned().collect();
-        made.child.set_restart_with(ids);
+        let ids =
+            planned.child.after.iter().filter(|id| followed.contains(&***id)).cloned().collect();
+        planned.child.set_restart_with(ids);
     }
 }
 
 /// Adds each `mount` child in a child's `after` to its `restart_with`, so that the child stops
 /// before the disk does. `workers` ends with the services below the supervisor `parent`.
-pub(super) fn follow_disks(workers: &[WorkerPlan], parent: &str, made: &mut [PlannedChild]) {
+pub(super) fn follow_disks(workers: &[WorkerPlan], parent: &str, children: &mut [PlannedChild]) {
     let below =
         || workers.iter().rev().take_while(|worker| ChildPath::new(&worker.path).is_within(parent));
     let mounts: HashSet<&str> =
@@ -77,10 +82,10 @@ pub(super) fn follow_disks(workers: &[WorkerPlan], parent: &str, made: &mut [Pla
             && !it.child.is_job()
             && !external.contains(it.path.as_str())
     };
-    let disks = made.iter().filter(|it| can_restart(it) && mounts.contains(it.path.as_str()));
+    let disks = children.iter().filter(|it| can_restart(it) && mounts.contains(it.path.as_str()));
     let disks: HashSet<Box<str>> = disks.map(|it| it.child.id.clone()).collect();
 
-    for PlannedChild { child, .. } in made.iter_mut().filter(|it| can_restart(it)) {
+    for PlannedChild { child, .. } in children.iter_mut().filter(|it| can_restart(it)) {
         let followed = child
             .after
             .iter()

@@ -81,9 +81,10 @@ pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &
         );
     }
 
-    if let Some(value) = table
-        .get("child")
-        .filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
+    let is_list_of_tables =
+        |value: &Value| value.list().is_some_and(|list| list.iter().all(|it| it.table().is_some()));
+    if let Some(value) = table.get("child")
+        && !is_list_of_tables(value)
     {
         vars.report.error(value.span, "`child` expects a list of tables").hint("write [[child]]");
     }
@@ -170,7 +171,9 @@ pub fn worker(
             .hint("add a `command` for a service, or [[child.child]] for a supervisor");
     }
 
-    if let Some(entry) = own.entry("runtime_max").filter(|_| !oneshot) {
+    if let Some(entry) = own.entry("runtime_max")
+        && !oneshot
+    {
         let message = format!("{path}: `runtime_max` is for one-shots only");
         // A layer outlives the version of the file below it, whose one-shot may have become a
         // service.
@@ -299,43 +302,50 @@ pub fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
     parent: &str,
-    made: &mut [PlannedChild],
+    children: &mut [PlannedChild],
     before: usize,
 ) {
     if spec.order == Order::Dependencies {
-        wait_for_init_steps(made);
+        wait_for_init_steps(children);
     }
-    if made.iter().all(|made| made.named.is_empty() && !made.child.significant) {
+    if children.iter().all(|planned| planned.named.is_empty() && !planned.child.significant) {
         return;
     }
 
     let ids: Rc<BTreeSet<String>> =
-        Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
+        Rc::new(children.iter().map(|planned| planned.child.id.to_string()).collect());
     let left_out: BTreeSet<String> = reader.left_out[before..]
         .iter()
         .filter_map(|left| left.path.strip_prefix(parent)?.strip_prefix('/').map(str::to_owned))
         .collect();
-    let jobs: BTreeSet<Box<str>> =
-        made.iter().filter(|made| made.child.is_job()).map(|made| made.child.id.clone()).collect();
+    let jobs: BTreeSet<Box<str>> = children
+        .iter()
+        .filter(|planned| planned.child.is_job())
+        .map(|planned| planned.child.id.clone())
+        .collect();
 
-    for made in made.iter_mut() {
-        if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
-            let message =
-                format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
+    for planned in children.iter_mut() {
+        if planned.child.significant && spec.auto_shutdown == AutoShutdown::Never {
+            let message = format!(
+                "{} is significant, but {parent} has auto_shutdown = \"never\"",
+                planned.path
+            );
             reader
                 .report()
-                .error(made.span, message)
+                .error(planned.span, message)
                 .hint("set auto_shutdown = \"any_significant\" on the supervisor");
         }
-        if made.child.significant
-            && matches!(made.child.kind, Kind::Supervisor(_))
-            && made.child.restart == spec::Restart::Permanent
+        if planned.child.significant
+            && matches!(planned.child.kind, Kind::Supervisor(_))
+            && planned.child.restart == spec::Restart::Permanent
         {
-            let message = format!("{} is permanent and cannot be significant", made.path);
-            reader.report().error(made.span, message);
+            let message = format!("{} is permanent and cannot be significant", planned.path);
+            reader.report().error(planned.span, message);
         }
 
-        if let Some((_, span)) = made.named.after.first().filter(|_| spec.order == Order::Listed) {
+        if let Some((_, span)) = planned.named.after.first()
+            && spec.order == Order::Listed
+        {
             reader
                 .report()
                 .error(*span, format!("`after` has no effect under order = \"listed\" in {parent}"))
@@ -343,22 +353,22 @@ pub fn check_siblings(
             continue;
         }
 
-        let mut listed: HashSet<Box<str>> = made.child.after.iter().cloned().collect();
-        for (name, span) in made.named.after.clone() {
-            if *name == *made.child.id {
-                reader.report().error(span, format!("{} lists itself in `after`", made.path));
+        let mut listed: HashSet<Box<str>> = planned.child.after.iter().cloned().collect();
+        for (name, span) in planned.named.after.clone() {
+            if *name == *planned.child.id {
+                reader.report().error(span, format!("{} lists itself in `after`", planned.path));
             } else if jobs.contains(&*name) {
                 reader
                     .report()
-                    .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", made.path))
+                    .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", planned.path))
                     .hint("remove the job from `after`; to run steps in sequence, use `before_start` or put them in one script");
             } else if ids.contains(&name) {
                 if listed.insert(name.as_str().into()) {
-                    made.child.after.push(name.into());
+                    planned.child.after.push(name.into());
                 }
             } else if !left_out.contains(&name) {
                 reader.unknown_siblings.push(UnknownSibling {
-                    path: made.path.clone(),
+                    path: planned.path.clone(),
                     key: "after",
                     name,
                     span,
@@ -375,22 +385,24 @@ pub fn check_siblings(
         left_out: &left_out,
         jobs: &jobs,
     };
-    for made in made.iter_mut() {
-        optional_after::check(reader, made, &siblings);
+    for planned in children.iter_mut() {
+        optional_after::check(reader, planned, &siblings);
     }
 
-    report_cycles(reader, made);
-    restart_with::check(reader, made, &left_out);
-    restart_with::follow_disks(&reader.workers, parent, made);
+    report_cycles(reader, children);
+    restart_with::check(reader, children, &left_out);
+    restart_with::follow_disks(&reader.workers, parent, children);
 }
 
 /// Makes each child depend on the last init step that is listed before it.
-fn wait_for_init_steps(made: &mut [PlannedChild]) {
+fn wait_for_init_steps(children: &mut [PlannedChild]) {
     let mut step: Option<Box<str>> = None;
-    for made in made {
-        made.child.after.extend(step.clone());
-        if matches!(&made.child.kind, Kind::Worker(worker) if worker.init) {
-            step = Some(made.child.id.clone());
+    for planned in children {
+        if let Some(step) = &step {
+            planned.child.after.push(step.clone());
+        }
+        if matches!(&planned.child.kind, Kind::Worker(worker) if worker.init) {
+            step = Some(planned.child.id.clone());
         }
     }
 }
@@ -400,19 +412,19 @@ const MAX_CYCLE_SHOWN: usize = 20;
 
 /// Reports each cycle of `after` and `optional_after` among siblings, and removes one edge to break
 /// it.
-fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
+fn report_cycles(reader: &mut Reader, children: &mut [PlannedChild]) {
     let place: HashMap<&str, usize> =
-        made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
+        children.iter().enumerate().map(|(at, planned)| (&*planned.child.id, at)).collect();
     let next = |at: usize| {
-        let ids = made[at].child.after.iter().chain(made[at].child.optional_after());
+        let ids = children[at].child.after.iter().chain(children[at].child.optional_after());
         ids.filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
     };
 
-    let mut done = vec![false; made.len()];
+    let mut done = vec![false; children.len()];
     // The position of each child in the trail, while it is in it.
-    let mut open: Vec<Option<usize>> = vec![None; made.len()];
+    let mut open: Vec<Option<usize>> = vec![None; children.len()];
     let mut broken = Vec::new();
-    for start in 0..made.len() {
+    for start in 0..children.len() {
         let mut trail: Vec<(usize, Vec<usize>)> = Vec::new();
         if !done[start] {
             trail.push((start, next(start)));
@@ -429,10 +441,10 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
                 }
                 Some(to) if open[to].is_some() => {
                     let cycle = &trail[open[to].unwrap_or(0)..];
-                    let id = |(on, _): &(usize, Vec<usize>)| &*made[*on].child.id;
+                    let id = |(on, _): &(usize, Vec<usize>)| &*children[*on].child.id;
                     let mut ids: Vec<&str> = cycle.iter().take(MAX_CYCLE_SHOWN).map(id).collect();
                     if cycle.len() > MAX_CYCLE_SHOWN {
-                        ids.splice(MAX_CYCLE_SHOWN - 2.., ["...", &*made[at].child.id]);
+                        ids.splice(MAX_CYCLE_SHOWN - 2.., ["...", &*children[at].child.id]);
                     }
                     broken.push((at, to, ids.join(" is after ")));
                 }
@@ -450,19 +462,19 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             return;
         }
 
-        let to = made[to].child.id.clone();
-        let span = made[at]
+        let to = children[to].child.id.clone();
+        let span = children[at]
             .named
             .after
             .iter()
-            .chain(&made[at].named.optional_after)
+            .chain(&children[at].named.optional_after)
             .find(|(name, _)| **name == *to)
-            .map_or(made[at].span, |(_, span)| *span);
+            .map_or(children[at].span, |(_, span)| *span);
         reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
-        made[at].child.after.retain(|id| *id != to);
+        children[at].child.after.retain(|id| *id != to);
         let optional =
-            made[at].child.optional_after().iter().filter(|id| **id != to).cloned().collect();
-        made[at].child.set_optional_after(optional);
+            children[at].child.optional_after().iter().filter(|id| **id != to).cloned().collect();
+        children[at].child.set_optional_after(optional);
     }
 }
 

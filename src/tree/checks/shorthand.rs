@@ -68,24 +68,25 @@ pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
 /// of systemd are accepted.
 fn log_file_path(text: &str) -> Option<&str> {
     let file = text.strip_prefix("file:").or_else(|| text.strip_prefix("append:")).unwrap_or(text);
-    (file.contains('/') && !file.starts_with("/dev/") || file.ends_with(".log")).then_some(file)
+    let is_path = file.contains('/') && !file.starts_with("/dev/");
+    (is_path || file.ends_with(".log")).then_some(file)
 }
 
 fn suggest_probe(key: &str, written: &str) -> Option<String> {
-    let asked = |key: &str, value: &str| Some(format!("{{ {key} = {} }}", quoted(value)));
+    let probe = |key: &str, value: &str| Some(format!("{{ {key} = {} }}", quoted(value)));
     if written.contains(' ') {
-        return asked("exec", written);
+        return probe("exec", written);
     }
     if written.starts_with('/') {
         let file = if written.ends_with(".sock") || key == "health" { "unix" } else { "file" };
-        return asked(file, written);
+        return probe(file, written);
     }
     if let Ok(address) = addresses::tcp(written) {
-        return asked("tcp", &address);
+        return probe("tcp", &address);
     }
     match addresses::http(written) {
-        Ok(url) => asked("http", &url),
-        Err(why) => asked(why.under?, &why.instead?),
+        Ok(url) => probe("http", &url),
+        Err(why) => probe(why.under?, &why.instead?),
     }
 }
 

@@ -212,10 +212,10 @@ impl Reader {
             return spec;
         }
         let before = self.left_out.len();
-        let mut made = self.plan_children(written, &inner);
-        rules::check_siblings(self, &spec, &path, &mut made, before);
-        advice::supervisor(&mut self.vars.report, written, settings, &spec, &made, &inner);
-        let mut children: Vec<_> = made.into_iter().map(|made| made.child).collect();
+        let mut planned = self.plan_children(written, &inner);
+        rules::check_siblings(self, &spec, &path, &mut planned, before);
+        advice::supervisor(&mut self.vars.report, written, settings, &spec, &planned, &inner);
+        let mut children: Vec<_> = planned.into_iter().map(|planned| planned.child).collect();
         children.shrink_to_fit();
         spec.children = Children::List(children);
         spec
@@ -257,7 +257,7 @@ impl Reader {
     /// Plans the children of a supervisor.
     fn plan_children(&mut self, written: &Table, level: &Level) -> Vec<PlannedChild> {
         let mut ids = HashMap::new();
-        let mut made = Vec::new();
+        let mut planned = Vec::new();
         for occurrence in self.all_occurrences(written, level) {
             if self.vars.report.is_stopped() {
                 break;
@@ -283,9 +283,11 @@ impl Reader {
                 self.left_out.push(LeftOut { path, reason });
                 continue;
             }
-            made.extend(self.plan_child(occurrence, path, level));
+            if let Some(child) = self.plan_child(occurrence, path, level) {
+                planned.push(child);
+            }
         }
-        made
+        planned
     }
 
     fn plan_child(
@@ -296,7 +298,7 @@ impl Reader {
     ) -> Option<PlannedChild> {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
-        let made = |child, named| PlannedChild {
+        let planned = |child, named| PlannedChild {
             child,
             path: path.clone(),
             span: occurrence.id_span,
@@ -309,7 +311,7 @@ impl Reader {
             if let Kind::Worker(worker) = &mut child.kind {
                 worker.pool = occurrence.pool;
             }
-            return Some(made(child, named));
+            return Some(planned(child, named));
         }
 
         level.path = path.clone();
@@ -326,7 +328,7 @@ impl Reader {
         if table.has("include") {
             self.including.pop();
         }
-        Some(made(child, named))
+        Some(planned(child, named))
     }
 
     /// Loads the file that `include` names, and merges the keys of `written` over it. A table
@@ -358,13 +360,8 @@ impl Reader {
         rules::check_as_written(&mut self.vars, &tree, keys::AT_ROOT, &level.path);
         self.declare(scope, &tree);
 
-        for entry in written
-            .get("vars")
-            .and_then(Value::table)
-            .map(|vars| &vars.entries)
-            .into_iter()
-            .flatten()
-        {
+        let overrides = written.get("vars").and_then(Value::table);
+        for entry in overrides.iter().flat_map(|vars| &vars.entries) {
             if !self.vars.is_declared(scope, &entry.key) {
                 let hint = self
                     .vars

@@ -92,7 +92,9 @@ impl Hasher {
                 };
                 digest.add(name, about.mode(), contents);
                 index.add(name, Checksum::new(about.mode(), contents));
-                seen.extend(is_settled(about).then_some((key, contents)));
+                if is_settled(about) {
+                    seen.push((key, contents));
+                }
                 Ok(())
             })?;
             Ok((exists.then(|| (digest.0, index.finish())), seen))

@@ -102,8 +102,11 @@ impl Recorded {
     pub(crate) fn is_other_checkout(&self, path: &ChangedPath) -> bool {
         let Some(state) = self.paths.get(&from_path(&path.root)) else { return false };
         let now = Origin::of(&path.root);
-        state.origin.differs(&now)
-            || state.origin.has_same_commit(&now).is_none() && path.has_tracked_difference()
+        if state.origin.differs(&now) {
+            return true;
+        }
+        let is_commit_unknown = state.origin.has_same_commit(&now).is_none();
+        is_commit_unknown && path.has_tracked_difference()
     }
 
     /// Returns whether this release of the tree file `tree` has been put back in place of each
@@ -121,9 +124,10 @@ impl Recorded {
         let is_back = |other: &Recorded, root: PathBuf| {
             let was_overwritten =
                 other.changed_since(self, &root).is_some_and(|it| it.lost().count() > 0);
-            self.has_moved_back(other, &root)
-                || was_overwritten
-                    && changed.iter().all(|it| it.root != root || it.has_only_new_files())
+            if self.has_moved_back(other, &root) {
+                return true;
+            }
+            was_overwritten && changed.iter().all(|it| it.root != root || it.has_only_new_files())
         };
         !changed.iter().any(|path| self.is_other_checkout(path))
             && later.iter().all(|other| self.paths.keys().any(|path| is_back(other, to_path(path))))
@@ -134,7 +138,8 @@ impl Recorded {
     /// gives the same output twice.
     pub(crate) fn returns_to(&self, earlier: &Recorded, running: &Recorded) -> bool {
         let has_same_origin = self.has_origin() && !self.has_other_origin(earlier);
-        self.digests() == earlier.digests() || has_same_origin && running.has_other_origin(earlier)
+        self.digests() == earlier.digests()
+            || (has_same_origin && running.has_other_origin(earlier))
     }
 
     /// Returns whether a link or the commit, which the `later` release had changed, is this

@@ -62,7 +62,9 @@ pub(crate) fn leave_out_own(run: &Path, history: Option<&Path>) {
     let state = history.and_then(|history| history.ancestors().nth(2));
     let mut own = OWN_DIRECTORIES.locked();
     own.extend([Some(run), history, state].into_iter().flatten().map(Path::to_owned));
-    own.extend(state.map(|state| state.join(".revisions")));
+    if let Some(state) = state {
+        own.insert(state.join(".revisions"));
+    }
 }
 
 /// Whether reading a tree also reads the files that its services name.
@@ -121,14 +123,20 @@ impl State {
         }
 
         let Some(before) = self.index.as_ref().and_then(Index::decode) else {
-            let wider = (!data.is_empty()).then(|| [left_out, data].concat());
-            let is_same = [Some(left_out.to_vec()), wider].into_iter().flatten().any(|paths| {
-                [true, false].into_iter().any(|counts_archives| {
+            // Without an index, only the digest can be compared. Try each way of computing it.
+            let mut exclusions = vec![left_out.to_vec()];
+            if !data.is_empty() {
+                exclusions.push([left_out, data].concat());
+            }
+            for paths in exclusions {
+                for counts_archives in [true, false] {
                     let found = read(LeftOut { counts_archives, ..LeftOut::new(paths.clone()) });
-                    found.map(|(digest, _)| digest) == self.digest
-                })
-            });
-            return (!is_same).then_some(ChangedPath { root, files: Vec::new() });
+                    if found.map(|(digest, _)| digest) == self.digest {
+                        return None;
+                    }
+                }
+            }
+            return Some(ChangedPath { root, files: Vec::new() });
         };
 
         // A new file that cannot be read, or that exceeds a limit, says nothing about those of the
@@ -299,9 +307,12 @@ impl Recorded {
     pub(crate) fn command_to_restore(&self, paths: &[ChangedPath]) -> Option<String> {
         let mut commands = Vec::new();
         for ChangedPath { root, .. } in paths {
-            let command =
-                self.paths.get(&from_path(root)).and_then(|it| it.origin.command_to_restore(root));
-            commands.extend(command.filter(|command| !commands.contains(command)));
+            if let Some(state) = self.paths.get(&from_path(root))
+                && let Some(command) = state.origin.command_to_restore(root)
+                && !commands.contains(&command)
+            {
+                commands.push(command);
+            }
         }
         (!commands.is_empty()).then(|| commands.join(" && "))
     }
@@ -407,10 +418,15 @@ fn compute_missing(
             Ok(_) => {}
             Err(error) => report(vars, path, mention, error),
         }
-        let (empty_digest, empty_index) = no_files();
-        let (digest, index) =
-            found.ok().map(|it| it.unwrap_or((empty_digest, Some(empty_index)))).unzip();
-        slot.insert(State { digest, origin: Origin::of(path), index: index.flatten() });
+        let (digest, index) = match found {
+            Ok(Some((digest, index))) => (Some(digest), index),
+            Ok(None) => {
+                let (digest, index) = no_files();
+                (Some(digest), Some(index))
+            }
+            Err(_) => (None, None),
+        };
+        slot.insert(State { digest, origin: Origin::of(path), index });
     }
     hasher.finish();
 }
@@ -419,8 +435,8 @@ fn warn_of_missing(vars: &mut Variables, mentions: &BTreeMap<PathBuf, Mention>) 
     for (path, mention) in mentions.iter().filter(|(_, mention)| !mention.is_optional) {
         let here =
             vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(path));
-        if let Some(error) =
-            hang::stat(&here).err().filter(|error| error.kind() == io::ErrorKind::NotFound)
+        if let Err(error) = hang::stat(&here)
+            && error.kind() == io::ErrorKind::NotFound
         {
             report(vars, &here, mention, &error);
         }
@@ -446,7 +462,9 @@ fn report_refusals(
             })
         });
 
-        if let Some(error) = walked.err().filter(safe_path::is_refusal) {
+        if let Err(error) = walked
+            && safe_path::is_refusal(&error)
+        {
             vars.report
                 .error(mention.span, format!("cannot read {} in `files`: {error}", path.display()));
         }

@@ -52,12 +52,13 @@ pub fn http(text: &str) -> Result<String, Misread> {
         ));
     }
 
-    if let Some(rest) =
-        text.strip_prefix("https://").filter(|_| !cfg!(all(feature = "full", feature = "tls")))
+    if let Some(rest) = text.strip_prefix("https://")
+        && !cfg!(all(feature = "full", feature = "tls"))
     {
         let (host, _) = parts(rest);
         let address = if has_port(&host) { host } else { format!("{host}:443") };
-        let address = tcp(&address).ok().filter(|_| !rest.starts_with(['/', ':']));
+        let has_host = !rest.starts_with(['/', ':']);
+        let address = if has_host { tcp(&address).ok() } else { None };
         let why = "cannot be probed: this build of woodward has no TLS support";
         return Err(wrong(why).instead(address).under("tcp"));
     }

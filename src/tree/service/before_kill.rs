@@ -12,7 +12,10 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns the hook of a service. The proxy process of a systemd unit has none, even if
 /// `[defaults]` sets one.
 pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
-    let table = settings.table("before_kill").filter(|_| settings.get("unit").is_none())?;
+    let table = settings.table("before_kill")?;
+    if settings.get("unit").is_some() {
+        return None;
+    }
     let within = table.duration("within").unwrap_or(DEFAULT_TIMEOUT);
     Some(Box::new(BeforeKill { command: table.strings("command")?, within }))
 }
@@ -21,7 +24,9 @@ pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let lacks_command =
         settings.table("before_kill").is_some_and(|table| table.get("command").is_none());
-    if let Some(entry) = own.entry("before_kill").filter(|_| lacks_command) {
+    if let Some(entry) = own.entry("before_kill")
+        && lacks_command
+    {
         vars.report
             .error(entry.key_span, format!("{path}: `before_kill` has no command"))
             .hint("set before_kill = { command = \"...\" }".to_owned());

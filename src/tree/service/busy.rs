@@ -25,15 +25,22 @@ pub fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let Some(table) = settings.table("busy") else { return };
     let has_probe = table.entries.iter().any(|entry| keys::is_probe(entry.key));
-    if let Some(entry) = own.entry("busy").filter(|_| !has_probe) {
+    if let Some(entry) = own.entry("busy")
+        && !has_probe
+    {
         vars.report
             .error(entry.key_span, format!("{path}: `busy` has no probe"))
             .hint("add file, exec, http or notify = true".to_owned());
     }
-    if let Some(span) = table.span("notify").filter(|_| settings.keyword("kind") == Some("task")) {
+    if let Some(span) = table.span("notify")
+        && settings.keyword("kind") == Some("task")
+    {
         vars.report.error(span, format!("{path}: `busy.notify` does not apply to a task"));
     }
-    if let Some(span) = table.span("resume").filter(|_| has_probe && table.get("drain").is_none()) {
+    if let Some(span) = table.span("resume")
+        && has_probe
+        && table.get("drain").is_none()
+    {
         vars.report
             .error(span, format!("{path}: `busy.resume` never runs without `busy.drain`"))
             .hint("add a drain command, or remove resume".to_owned());

@@ -56,11 +56,14 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
     }
 
-    let Some(span) = settings.span("console").filter(|_| has_console) else { return };
-    for key in ["unit", "container"]
-        .into_iter()
-        .filter(|key| settings.text(key).is_some() || settings.table(key).is_some())
-    {
+    if !has_console {
+        return;
+    }
+    let Some(span) = settings.span("console") else { return };
+    for key in ["unit", "container"] {
+        if settings.text(key).is_none() && settings.table(key).is_none() {
+            continue;
+        }
         refuse(
             span,
             &format!("`console` does not apply to a service with `{key}`"),

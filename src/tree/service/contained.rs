@@ -49,11 +49,10 @@ pub fn read(
     let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
     let mut engines = environments.inherit(own, Selection::default());
     let mut variables = Vec::new();
-    for (name, (value, from)) in environment
-        .all()
-        .into_iter()
-        .filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
-    {
+    for (name, (value, from)) in environment.all() {
+        if from == EnvSource::Inherited && !named {
+            continue;
+        }
         // Where possible, the runtime reads a value from its own environment, because its arguments
         // are visible in `ps`.
         if is_engines(name) {
@@ -67,7 +66,9 @@ pub fn read(
     let engine = choose_runtime(settings, table, own);
     let mut options = list("options");
     let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
-    if let Some(TypedValue::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
+    if let Some(TypedValue::Signal(signal)) = signal
+        && !engine.is_runtime()
+    {
         // Without this option, the runtime would use the image's stop signal.
         options.insert(0, format!("{STOP_SIGNAL_OPTION}{signal}"));
     }
@@ -142,7 +143,6 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         refuse(entry.key_span, "both `container` and `unit` are set", "remove one of the two");
     }
 
-    let written = table.keyword("engine").and_then(Engine::of);
     let at = |key: &str| table.span(key).unwrap_or(span);
     match (table.get("image"), table.get("rootfs")) {
         (None, None) => refuse(
@@ -167,7 +167,9 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
 
     let host_network =
         table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
-    if let (Some(network), true) = (&host_network, table.get("ports").is_some()) {
+    if let Some(network) = &host_network
+        && table.get("ports").is_some()
+    {
         let message = format!("`ports` has no effect with network = \"{network}\"");
         refuse(
             at("ports"),
@@ -176,53 +178,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         );
     }
 
-    match written {
-        Some(engine) if engine.is_runtime() => {
-            let name = engine.name();
-            let hint = "set engine = \"podman\" or \"docker\"";
-            if table.get("image").is_some() {
-                let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
-                refuse(at("image"), &format!("{name} does not support images"), hint);
-            }
-            for key in NOT_FOR_OCI_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
-                refuse(at(key), &format!("{name} does not support `{key}`"), hint);
-            }
-            if table.get("network").is_some() && host_network.is_none() {
-                refuse(
-                    at("network"),
-                    &format!("{name} cannot create networks"),
-                    "set network = \"host\" or \"none\"",
-                );
-            }
-            for key in ["user", "group"] {
-                let number = settings.text(key).is_none_or(|text| {
-                    text.contains("${") || text.split(':').all(|part| part.parse::<u32>().is_ok())
-                });
-                if let Some(span) = settings.span(key).filter(|_| !number) {
-                    refuse(
-                        span,
-                        &format!("{name} cannot look up a `{key}` by name"),
-                        "use the numeric id",
-                    );
-                }
-            }
-        }
-        Some(Engine::Docker) => {
-            if table.get("rootfs").is_some() {
-                let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
-                refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
-            }
-            for (key, span) in not_for_docker(settings) {
-                refuse(
-                    span,
-                    &format!("docker does not support `{key}`"),
-                    "set engine = \"podman\"",
-                );
-            }
-        }
-        _ => {}
-    }
-
+    check_runtime_support(&mut refuse, settings, table, span, host_network.is_some());
     for (key, meaning) in keys::column(|meaning| meaning.container) {
         if let (keys::Container::Refused(hint), Some(span)) = (meaning, settings.span_of(key)) {
             refuse(span, &format!("`{key}` does not apply to a container"), hint);
@@ -253,13 +209,76 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
     }
 
-    for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts")))
-    {
+    for mount in table.strings("mounts").unwrap_or_default() {
         let inside = mount.split(':').nth(1);
         if !mount.contains("${") && !inside.is_some_and(|inside| inside.starts_with('/')) {
             let message = format!("\"{mount}\" has no mount point");
-            refuse(span, &message, "use \"/srv/data:/data\"; append :ro for a read-only mount");
+            refuse(
+                at("mounts"),
+                &message,
+                "use \"/srv/data:/data\"; append :ro for a read-only mount",
+            );
         }
+    }
+}
+
+/// Refuses the keys that the runtime in `engine` does not support. `table` is the `container`
+/// table, and `span` is its position.
+fn check_runtime_support(
+    refuse: &mut impl FnMut(Span, &str, &str),
+    settings: &DecodedTable,
+    table: &DecodedTable,
+    span: Span,
+    is_host_network: bool,
+) {
+    let at = |key: &str| table.span(key).unwrap_or(span);
+    match table.keyword("engine").and_then(Engine::of) {
+        Some(engine) if engine.is_runtime() => {
+            let name = engine.name();
+            let hint = "set engine = \"podman\" or \"docker\"";
+            if table.get("image").is_some() {
+                let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
+                refuse(at("image"), &format!("{name} does not support images"), hint);
+            }
+            for key in NOT_FOR_OCI_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
+                refuse(at(key), &format!("{name} does not support `{key}`"), hint);
+            }
+            if table.get("network").is_some() && !is_host_network {
+                refuse(
+                    at("network"),
+                    &format!("{name} cannot create networks"),
+                    "set network = \"host\" or \"none\"",
+                );
+            }
+            for key in ["user", "group"] {
+                let is_numeric = settings.text(key).is_none_or(|text| {
+                    text.contains("${") || text.split(':').all(|part| part.parse::<u32>().is_ok())
+                });
+                if let Some(span) = settings.span(key)
+                    && !is_numeric
+                {
+                    refuse(
+                        span,
+                        &format!("{name} cannot look up a `{key}` by name"),
+                        "use the numeric id",
+                    );
+                }
+            }
+        }
+        Some(Engine::Docker) => {
+            if table.get("rootfs").is_some() {
+                let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
+                refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
+            }
+            for (key, span) in not_for_docker(settings) {
+                refuse(
+                    span,
+                    &format!("docker does not support `{key}`"),
+                    "set engine = \"podman\"",
+                );
+            }
+        }
+        _ => {}
     }
 }
 

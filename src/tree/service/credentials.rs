@@ -35,9 +35,10 @@ pub fn check(
     environment: &mut Environment,
     path: &str,
 ) {
-    let Some(span) = settings.span("credentials").filter(|_| !pairs(settings).is_empty()) else {
+    let Some(span) = settings.span("credentials") else { return };
+    if pairs(settings).is_empty() {
         return;
-    };
+    }
     for (name, source) in pairs(settings) {
         // The value is not quoted in the message, because it may be the secret itself.
         if !source.starts_with('/') || source.contains(char::is_control) {

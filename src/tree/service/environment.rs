@@ -53,8 +53,8 @@ impl Selection {
             Passes::None => false,
             Passes::Names(names) => names.iter().any(|passed| passed == name),
         };
-        let is_dropped = self.drops_login && is_login_variable(name)
-            || self.drops_session && is_session_variable(name);
+        let is_dropped = (self.drops_login && is_login_variable(name))
+            || (self.drops_session && is_session_variable(name));
         is_passed && !is_dropped && !is_private(name)
     }
 }
@@ -91,8 +91,8 @@ impl EnvironmentKeys {
     /// Returns the variables in `environment`, as one service gets them.
     fn decode(&self, vars: &mut Variables, context: &Context<'_>) -> Option<Layer> {
         let value = self.table.as_deref()?;
-        if let Some((_, layer)) =
-            self.decoded.borrow().as_ref().filter(|(mode, _)| *mode == context.mode)
+        if let Some((mode, layer)) = self.decoded.borrow().as_ref()
+            && *mode == context.mode
         {
             return Some(layer.clone());
         }
@@ -323,7 +323,7 @@ impl Environments {
         environment: &Environment,
     ) -> Vec<EnvironmentFile> {
         let mut all = Vec::new();
-        for value in levels.filter_map(|says| says.file.as_deref()) {
+        for value in levels.filter_map(|env_keys| env_keys.file.as_deref()) {
             for element in value.list().unwrap_or(std::slice::from_ref(value)) {
                 for file in
                     vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default()
@@ -408,10 +408,8 @@ impl Environments {
                 worker.step_environment.is_none()
                     && worker.environment_files.iter().any(|it| it.path == *path)
             };
-            if is_for_units
-                || self.lacks_root_file && vars.has_used_environment
-                || workers.iter().any(needs_it_now)
-            {
+            let tree_needs_root_file = self.lacks_root_file && vars.has_used_environment;
+            if is_for_units || tree_needs_root_file || workers.iter().any(needs_it_now) {
                 vars.report.error(*span, message).hint("mount it and try again");
             } else {
                 vars.report.host_problem(*span, format!("{message}, so its services wait for it"));
@@ -536,7 +534,11 @@ pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
 pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     let parts = pairs.iter().flat_map(|(_, value)| in_value(value));
     let secrets = pairs.iter().filter(|(name, value)| {
-        may_be_secret(name, value) && value.len() >= if is_secret_name(name) { 4 } else { 8 }
+        if !may_be_secret(name, value) {
+            return false;
+        }
+        let min_length = if is_secret_name(name) { 4 } else { 8 };
+        value.len() >= min_length
     });
     secrets.map(|(_, value)| value.clone()).chain(parts).collect()
 }

@@ -51,10 +51,11 @@ const INNER_QUOTES: &str = "only the outer quotes are removed; systemd also remo
 /// Parses the text of an environment file.
 pub fn parse(text: &str) -> Parsed {
     let mut parsed = Parsed::default();
-    let converted = first_bare_return(text).map(|at| {
+    let mut converted = None;
+    if let Some(at) = first_bare_return(text) {
         parsed.ambiguities.insert(BARE_RETURN, vec![text[..at].matches('\n').count() + 1]);
-        text.replace("\r\n", "\n").replace('\r', "\n")
-    });
+        converted = Some(text.replace("\r\n", "\n").replace('\r', "\n"));
+    }
     let text = converted.as_deref().unwrap_or(text);
     let mut reader = Parser {
         text,
@@ -185,9 +186,10 @@ impl<'t> Parser<'t> {
         while value.ends_with('\\') && !value.ends_with("\\\\") && self.at < self.text.len() {
             let next = &self.text[self.at..];
             let next = next[..next.find('\n').unwrap_or(next.len())].trim();
-            if assignment(next).is_none_or(|next| {
+            let starts_new_entry = assignment(next).is_none_or(|next| {
                 next.split_once('=').is_some_and(|(name, _)| is_variable_name(name.trim()))
-            }) {
+            });
+            if starts_new_entry {
                 self.note_ambiguity(CONTINUATION, number);
                 break;
             }
@@ -231,7 +233,9 @@ impl<'t> Parser<'t> {
                     "a quote that opens here closes on a later line, with more text after it",
                 );
             }
-            if let Some(inner) = behind.strip_suffix('\'').filter(|_| quote == '\'') {
+            if let Some(inner) = behind.strip_suffix('\'')
+                && quote == '\''
+            {
                 self.note_ambiguity(INNER_QUOTES, number);
                 return Ok(format!("{value}'{inner}"));
             }
@@ -259,18 +263,15 @@ impl<'t> Parser<'t> {
                 '\\' => match chars.next()?.1 {
                     '\n' => {}
                     c @ ('"' | '\\' | '$' | '`') => out.push(c),
-                    c => {
-                        let meant = [('n', '\n'), ('t', '\t'), ('r', '\r')]
-                            .iter()
-                            .find(|(letter, _)| *letter == c);
-                        match meant {
-                            Some((_, meant)) => {
-                                self.note_ambiguity(ESCAPE, number);
-                                out.push(*meant);
-                            }
-                            None => out.extend(['\\', c]),
-                        }
+                    letter @ ('n' | 't' | 'r') => {
+                        self.note_ambiguity(ESCAPE, number);
+                        out.push(match letter {
+                            'n' => '\n',
+                            't' => '\t',
+                            _ => '\r',
+                        });
                     }
+                    c => out.extend(['\\', c]),
                 },
                 c => out.push(c),
             }

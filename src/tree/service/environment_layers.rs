@@ -68,7 +68,7 @@ impl Layer {
             ) => {
                 is_optional == is_other_optional
                     && (Arc::ptr_eq(contents, other)
-                        || contents.path == other.path && contents.pairs == other.pairs)
+                        || (contents.path == other.path && contents.pairs == other.pairs))
             }
             (Layer::Table(one), Layer::Table(other)) => {
                 let [values, other_values] =

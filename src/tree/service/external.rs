@@ -44,41 +44,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     if mode == Mode::Template {
         vars.report.error(kind, format!("{path}: a template cannot be external"));
     }
-    for entry in
-        own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some())
-    {
-        if !KEYS.contains(&&*entry.key) {
-            vars.report
-                .error(
-                    entry.key_span,
-                    format!("{path}: `{}` does not apply to an external child", entry.key),
-                )
-                .hint("remove it: an external child has no process on this host");
-        }
-    }
-
-    let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
-    for key in probes
-        .chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
-    {
-        if let Some(entry) = own.entry_of(key) {
-            vars.report
-                .error(
-                    entry.key_span,
-                    format!("{path}: `{key}` does not apply to an external child"),
-                )
-                .hint("remove it: an external child has no process on this host");
-        }
-    }
-    if let Some(entry) = inner("ready", "within") {
-        vars.report
-            .error(
-                entry.key_span,
-                format!("{path}: `ready.within` does not apply to an external child"),
-            )
-            .hint("remove it: an external child is waited for without a time limit");
-    }
-
+    refuse_process_keys(vars, own, path);
     let ready = own.get("ready").and_then(|value| value.table());
     if !ready.is_some_and(|ready| ready.entries.iter().any(|entry| keys::is_probe(&entry.key))) {
         vars.report
@@ -132,10 +98,12 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
     }
 
-    let without_etcd = match (cfg!(feature = "full"), vars.is_embedded) {
-        (false, _) => "the small build",
-        (true, true) => "a program that embeds woodward",
-        (true, false) => return,
+    let without_etcd = if !cfg!(feature = "full") {
+        "the small build"
+    } else if vars.is_embedded {
+        "a program that embeds woodward"
+    } else {
+        return;
     };
     vars.report
         .error(
@@ -143,6 +111,44 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             format!("{path}: `ready.service` needs etcd, which {without_etcd} does not support"),
         )
         .hint("run the tree with the full build of woodward, or use a probe such as tcp or http");
+}
+
+/// Reports the keys that apply only to a child with a process on this host.
+fn refuse_process_keys(vars: &mut Variables, own: &Table, path: &str) {
+    for entry in
+        own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some())
+    {
+        if !KEYS.contains(&&*entry.key) {
+            vars.report
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{}` does not apply to an external child", entry.key),
+                )
+                .hint("remove it: an external child has no process on this host");
+        }
+    }
+
+    let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
+    for key in probes
+        .chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
+    {
+        if let Some(entry) = own.entry_of(key) {
+            vars.report
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{key}` does not apply to an external child"),
+                )
+                .hint("remove it: an external child has no process on this host");
+        }
+    }
+    if let Some(entry) = own.get("ready").and_then(|ready| ready.table()?.entry("within")) {
+        vars.report
+            .error(
+                entry.key_span,
+                format!("{path}: `ready.within` does not apply to an external child"),
+            )
+            .hint("remove it: an external child is waited for without a time limit");
+    }
 }
 
 /// Reports the keys that only an external child may have.
@@ -190,7 +196,9 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     let repeated =
         whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
     let mut probe_options = whole.probe_options;
-    if let (Some(options), Some(_)) = (&mut probe_options, &repeated) {
+    if let Some(options) = &mut probe_options
+        && repeated.is_some()
+    {
         options.repeat_ready_as_health();
     }
     let health = whole.health.or_else(|| repeated.map(health::with_defaults));

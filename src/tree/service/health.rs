@@ -60,8 +60,8 @@ pub fn read_health(
     let watchdog = table.duration("watchdog").map(Check::Watchdog);
     let file = table.text("file").zip(table.duration("max_age"));
     let file = file.map(|(path, max_age)| Check::Fresh { path: at(&path), max_age });
-    let again = || ready.filter(|probe| probe.repeats()).cloned().map(Check::Probe);
-    let check = watchdog.or(file).or_else(|| probe.map(Check::Probe)).or_else(again)?;
+    let repeated_ready = || ready.filter(|probe| probe.repeats()).cloned().map(Check::Probe);
+    let check = watchdog.or(file).or_else(|| probe.map(Check::Probe)).or_else(repeated_ready)?;
     Some(Health {
         check,
         every: interval(table),
@@ -156,7 +156,9 @@ pub fn check_health_table(
     whole: bool,
 ) {
     let report = &mut vars.report;
-    if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
+    if let Some(class) = written.entry("class")
+        && written.has("every")
+    {
         report.error(
             class.key_span,
             "`class` and `every` cannot both be set: `class` is a preset for `every`",
@@ -172,7 +174,10 @@ pub fn check_health_table(
     {
         report.error(span, "`memory` cannot be 0");
     }
-    if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
+    if let Some(file) = written.entry("file")
+        && whole
+        && !written.has("max_age")
+    {
         report
             .error(file.key_span, "`health.file` needs `max_age`")
             .hint("add, for example, max_age = \"1m\"");
@@ -214,7 +219,7 @@ pub fn worker(
 
     let Some(table) = settings.table("health") else { return };
     let ready = settings.table("ready");
-    let again =
+    let can_repeat_ready =
         ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
     let mark = memory_mark(settings);
     if let (Some(mark), Some(TypedValue::Size(max)), Some(span)) =
@@ -231,7 +236,7 @@ pub fn worker(
             .hint("lower the mark, so that the service can grow while its restart is pending");
     }
 
-    if !again
+    if !can_repeat_ready
         && table.get("memory").is_none()
         && !table.entries.iter().any(|entry| keys::is_probe(entry.key))
     {
@@ -248,10 +253,14 @@ pub fn worker(
             ));
     }
 
-    if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
+    if table.get("watchdog").is_some()
+        && let Some(written) = entry.value.table()
+    {
         for key in ["every", "retry_every", "class", "timeout", "misses"] {
             let times_the_mark = mark.is_some() && matches!(key, "every" | "class" | "misses");
-            if let Some(entry) = written.entry(key).filter(|_| !times_the_mark) {
+            if let Some(entry) = written.entry(key)
+                && !times_the_mark
+            {
                 vars.report.error(
                     entry.key_span,
                     format!("{path}: `{key}` has no effect with `watchdog`: no probe is run"),

@@ -33,32 +33,35 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
         return;
     }
 
-    let mut say = |key: &str, message: &str| {
-        if let Some(span) =
-            settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity))
+    let mut warn = |key: &str, message: &str| {
+        if let Some(span) = settings.span(key)
+            && settings.get(key) != Some(&TypedValue::Infinity)
         {
             report.host_problem(span, format!("`{key}`: {message}"));
         }
     };
     match Controller::Memory.home() {
         Home::V2 => {}
-        Home::V1(_) => say(
+        Home::V1(_) => warn(
             "memory_high",
             "this host has the cgroup v1 memory controller: the limit applies only while the whole machine is short of memory (soft limit)",
         ),
         Home::Nowhere => {
             let data = "the memory controller is not available: RLIMIT_DATA applies instead, to each process separately";
-            say("memory_max", data);
-            say("memory_high", "the memory controller is not available: the limit is not enforced");
+            warn("memory_max", data);
+            warn(
+                "memory_high",
+                "the memory controller is not available: the limit is not enforced",
+            );
         }
     }
 
     if *Controller::Cpu.home() == Home::Nowhere {
-        say(
+        warn(
             "cpu_weight",
             "the cpu controller is not available: the limit is not enforced; use `nice` instead",
         );
-        say("cpu_quota", "the cpu controller is not available: the limit is not enforced");
+        warn("cpu_quota", "the cpu controller is not available: the limit is not enforced");
     }
     if *Controller::Pids.home() == Home::Nowhere {
         let instead = if has_non_root_user(plan) {
@@ -66,16 +69,16 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
         } else {
             "the limit is not enforced; give the service its own `user` to apply RLIMIT_NPROC"
         };
-        say("tasks_max", &format!("the pids controller is not available: {instead}"));
+        warn("tasks_max", &format!("the pids controller is not available: {instead}"));
     }
     if *Controller::Io.home() == Home::Nowhere {
-        say("io_weight", "the io controller is not available: the limit is not enforced");
+        warn("io_weight", "the io controller is not available: the limit is not enforced");
     }
 
     for limit in LIMITS.iter().filter(|limit| limit.is_missing()) {
         let name = limit.controller.name();
         let needs = limit.missing_file_advice;
-        say(
+        warn(
             limit.key,
             &format!(
                 "the {name} controller of this host does not support this key: the limit is not enforced{needs}"

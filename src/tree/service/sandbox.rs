@@ -121,12 +121,12 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         }
     }
 
-    let mut say = |key: &str, message: &str| {
+    let mut warn = |key: &str, message: &str| {
         if let Some(span) = settings.span(key) {
             report.host_problem(span, format!("`{key}`: {message}"));
         }
     };
-    check_privileges(&mut say, plan);
+    check_privileges(&mut warn, plan);
 
     let number =
         plan.identity.user.as_deref().and_then(|user| user.parse().ok()).filter(|&uid| uid != 0);
@@ -136,7 +136,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         let message = format!(
             "user {uid} has no passwd entry on this host, so its group is also {uid}, whereas container runtimes use group 0: set `group` explicitly"
         );
-        say("user", &message);
+        warn("user", &message);
     }
 }
 
@@ -168,7 +168,7 @@ fn landlock_restricts_truncation() -> bool {
 
 /// Reports the restrictions that work differently here, or that prevent the service from starting.
 /// Even root may lack privileges in a container.
-fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
+fn check_privileges(warn: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let sandbox = &plan.sandbox;
     let mounting = if sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty() {
         mounting()
@@ -176,10 +176,11 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         Mounting::Itself
     };
 
-    let gives = sandbox.capabilities.iter().flatten().any(|_| true);
+    let grants_capabilities =
+        sandbox.capabilities.as_ref().is_some_and(|wanted| !wanted.is_empty());
     match &sandbox.capabilities {
-        Some(_) if gives && !capable(SETPCAP) => {
-            say(
+        Some(_) if grants_capabilities && !capable(SETPCAP) => {
+            warn(
                 "capabilities",
                 "only root can grant capabilities: the service cannot be started here",
             );
@@ -193,9 +194,9 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
                 let missing = missing.join(", ");
                 let message =
                     format!("woodward itself lacks {missing}: the service cannot be started here");
-                say("capabilities", &message);
+                warn("capabilities", &message);
             } else if !capable(SETPCAP) && !sandbox.no_new_privileges {
-                say(
+                warn(
                     "capabilities",
                     "without root the capability bounding set cannot be changed: no_new_privileges applies instead",
                 );
@@ -208,7 +209,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     if changes_user && !(capable(SETUID) && capable(SETGID)) {
         let keys = ["user", "group", "supplementary_groups"];
         for key in &keys {
-            say(key, "only root can switch to another user: the service cannot be started here");
+            warn(key, "only root can switch to another user: the service cannot be started here");
         }
     }
 
@@ -217,21 +218,23 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         Mounting::Itself => {}
         Mounting::Nobody if sandbox.needs_mounts() && apparmor_restricts_user_namespaces() => {
             let message = "mounts need root with CAP_SYS_ADMIN while the sysctl kernel.apparmor_restrict_unprivileged_userns is 1: the service cannot be started here";
-            say(key, message);
+            warn(key, message);
         }
         Mounting::Nobody if sandbox.needs_mounts() => {
-            say(
+            warn(
                 key,
                 "mounts need root with CAP_SYS_ADMIN on this host: the service cannot be started here",
             );
         }
-        Mounting::InUserNamespace if sandbox.needs_mounts() && gives && capable(SETPCAP) => {
+        Mounting::InUserNamespace
+            if sandbox.needs_mounts() && grants_capabilities && capable(SETPCAP) =>
+        {
             let message = "without CAP_SYS_ADMIN the service runs in a user namespace, where capabilities have no effect: it cannot be started here";
-            say(key, message);
+            warn(key, message);
         }
         Mounting::InUserNamespace if sandbox.needs_mounts() && changes_user && capable(SETUID) => {
             let message = "without CAP_SYS_ADMIN the service runs in a user namespace, where it cannot switch `user`: it cannot be started here";
-            say(key, message);
+            warn(key, message);
         }
         Mounting::InUserNamespace
             if !sandbox.needs_mounts()
@@ -239,12 +242,12 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
                 && !geteuid().is_root() =>
         {
             let message = "woodward is not root, so it enforces this in a user namespace: no_new_privileges also applies, and files of other users appear to belong to the user `nobody`";
-            say("read_only_paths", message);
+            warn("read_only_paths", message);
         }
         _ if !sandbox.needs_mounts() => {
             let message = "without root this is enforced by Landlock: no_new_privileges also applies, and files created later in the parent directories of these paths are read-only too";
             let more = "; before Linux 6.2, files can still be truncated";
-            say(
+            warn(
                 "read_only_paths",
                 &format!("{message}{}", if landlock_restricts_truncation() { "" } else { more }),
             );

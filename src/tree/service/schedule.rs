@@ -53,23 +53,16 @@ pub fn read(
         }
         Some(_) => true,
     };
-    for entry in CONFLICTING_KEYS
-        .iter()
-        .chain(&["restart"])
-        .filter(|key| is_set(key))
-        .filter_map(|key| own.entry(key))
-    {
+    for key in CONFLICTING_KEYS.iter().chain(&["restart"]).filter(|key| is_set(key)) {
+        let Some(entry) = own.entry(key) else { continue };
         let message = format!("{path}: `{}` does not apply to a scheduled job", entry.key);
         vars.report
             .error(entry.key_span, message)
             .hint("remove this key; a scheduled job runs once for each scheduled time");
     }
 
-    if own
-        .get("schedule")
-        .and_then(|value| value.table())
-        .is_some_and(|written| written.entries.len() > table.entries.len())
-    {
+    let written = own.get("schedule").and_then(|value| value.table());
+    if written.is_some_and(|written| written.entries.len() > table.entries.len()) {
         // The invalid keys have been reported.
         return None;
     }

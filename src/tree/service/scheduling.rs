@@ -36,7 +36,10 @@ pub fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &W
     ] {
         // A service that chooses its own policy or class thereby replaces an inherited priority.
         let is_replaced = own.has(selector) && !own.has(priority);
-        if let Some(span) = settings.span(priority).filter(|_| !has_effect && !is_replaced) {
+        if let Some(span) = settings.span(priority)
+            && !has_effect
+            && !is_replaced
+        {
             report
                 .error(span, format!("{}: `{priority}` has no effect", plan.path))
                 .hint(format!("set `{selector}` to {needed}, or remove the priority"));
@@ -57,7 +60,9 @@ pub fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &W
 fn warn_about_real_time_budget(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     for limit in plan.resources.given().filter(|limit| limit.controller == Controller::Cpu) {
         let needs_budget = matches!(Controller::Cpu.home(), Home::V1(own) if own.join("cpu.rt_runtime_us").exists());
-        if let Some(span) = settings.span(limit.key).filter(|_| needs_budget) {
+        if let Some(span) = settings.span(limit.key)
+            && needs_budget
+        {
             let message = format!(
                 "{} cannot get real-time priority on this host: `{}` puts it into a cgroup that has no real-time budget",
                 plan.path, limit.key

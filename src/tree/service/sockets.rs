@@ -31,8 +31,9 @@ pub fn is_lazy(settings: &DecodedTable) -> bool {
 /// Returns the sockets of the service `id`. `at` resolves a path.
 pub fn listen(settings: &DecodedTable, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
     let one = |table: &DecodedTable| {
-        let address = None
-            .or(table.text("stream").map(Address::Stream))
+        let address = table
+            .text("stream")
+            .map(Address::Stream)
             .or(table.text("datagram").map(Address::Datagram))
             .or(table.text("unix").map(|file| Address::Unix(at(&file))))?;
         Some(Listen {
@@ -66,11 +67,15 @@ pub fn shape(report: &mut Report, written: &Table) {
         _ => {}
     }
     for key in ["mode", "user", "group"] {
-        if let Some(entry) = written.entry(key).filter(|_| !written.has("unix")) {
+        if let Some(entry) = written.entry(key)
+            && !written.has("unix")
+        {
             report.error(entry.key_span, format!("`{key}` has no effect without `unix`"));
         }
     }
-    if let Some(entry) = written.entry("backlog").filter(|_| written.has("datagram")) {
+    if let Some(entry) = written.entry("backlog")
+        && written.has("datagram")
+    {
         report.error(entry.key_span, "`backlog` has no effect with `datagram`");
     }
 }
@@ -105,11 +110,9 @@ pub fn worker(
             );
         }
         let is_private = listen.mode & 0o066 == 0 && listen.user.is_none();
-        if let Some(user) = plan
-            .identity
-            .user
-            .as_ref()
-            .filter(|user| is_private && !["root", "0"].contains(&user.as_str()))
+        if let Some(user) = &plan.identity.user
+            && is_private
+            && !["root", "0"].contains(&user.as_str())
         {
             let at = tables.get(n).and_then(|table| table.span("mode")).unwrap_or(span);
             let message = format!(
@@ -155,9 +158,15 @@ pub fn worker(
         }
     }
 
-    if mode == Mode::Template {
-        return;
+    if mode != Mode::Template {
+        record_addresses(reader, plan, tables, span);
     }
+}
+
+/// Checks the address of each socket, and records it for [`twice`]. `span` is the position of
+/// `listen`.
+fn record_addresses(reader: &mut Reader, plan: &WorkerPlan, tables: &[DecodedTable], span: Span) {
+    let path = &plan.path;
     for (listen, table) in plan.listen.iter().zip(tables) {
         let (text, stream, key) = match &listen.address {
             Address::Stream(text) => (text, true, "stream"),

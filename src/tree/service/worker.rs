@@ -1,5 +1,6 @@
 //! Builds the plan of a service, and its specification for the engine, from its merged table.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::sandbox::Sandbox;
 use super::schedule;
 use super::scheduling;
 use super::sockets;
+use crate::plan::container::Container;
 use crate::plan::{
     Bound, ChildPath, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit,
     Resource, Stamp, Stdin, Stop, WorkerPlan,
@@ -33,7 +35,7 @@ use crate::tree::supervisor;
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::layers;
-use crate::tree::syntax::value::Table;
+use crate::tree::syntax::value::{Table, TableEntry};
 use crate::tree::syntax::written_keys::ChildKeys;
 use crate::util::diagnostic::source::Span;
 use crate::util::values::{encoding, quantities};
@@ -51,13 +53,7 @@ pub fn worker(
     let path = format!("{}/{id}", level.path);
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
     let own = &*rules::without_supervisor_keys(own);
-    let defaults = level.defaults.entries.iter().filter(|default| match &*default.key {
-        // The default probes describe services on this host.
-        "ready" | "health" | "busy" => own.text("kind") != Some("external"),
-        "container" => contained::inherits(&default.value, own),
-        _ => true,
-    });
-    let merged = layers::inherit(defaults, own);
+    let merged = with_defaults(own, level);
     reader.vars.count_inherited(own.span, level.defaults.count_values());
 
     let at = Section {
@@ -88,10 +84,12 @@ pub fn worker(
     reader.has_init_step |= settings.keyword("kind") == Some("init");
     let task = settings.keyword("kind") == Some("task");
     let is_external = settings.keyword("kind") == Some("external");
-    match (task, is_external) {
-        (true, _) => rules::check_task(&mut reader.vars, own, &path),
-        (_, true) => external::check(&mut reader.vars, own, &settings, &path, mode),
-        _ => rules::worker(&mut reader.vars, own, &settings, oneshot, &path),
+    if task {
+        rules::check_task(&mut reader.vars, own, &path);
+    } else if is_external {
+        external::check(&mut reader.vars, own, &settings, &path, mode);
+    } else {
+        rules::worker(&mut reader.vars, own, &settings, oneshot, &path);
     }
     if !is_external {
         external::check_absent(&mut reader.vars, own, &settings, &path);
@@ -109,38 +107,20 @@ pub fn worker(
     if let Some((container, _)) = &contained {
         // The command of the runtime names each variable.
         reader.vars.count_inherited(own.span, environment.count_added());
-        container.enclose(&mut plan);
-        plan.is_engine_ambiguous = contained::is_engine_ambiguous(&settings);
-        if settings.table("container").is_some_and(|table| table.boolean("keep")) {
-            crate::plan::container::keep_files(&mut plan);
-        }
-        if mode != Mode::Template {
-            contained::advise(&mut reader.vars.report, &mut reader.programs, &settings, &plan);
-        }
+        enclose(reader, &settings, container, &mut plan, mode);
     }
-
     if task {
-        plan = WorkerPlan {
-            path: plan.path,
-            description: plan.description,
-            task,
-            output: Output::Null,
-            ready: plan.ready,
-            health: plan.health,
-            busy: plan.busy,
-            probe_options: plan.probe_options,
-            ..WorkerPlan::default()
-        };
+        plan = task_plan(plan);
     }
 
     plan.schedule = schedule::read(&mut reader.vars, own, &settings, &path, mode);
-    let own_says = EnvironmentKeys::of_service(own, &level.defaults);
-    let says = level.environments.iter().chain([&own_says]);
+    let own_keys = EnvironmentKeys::of_service(own, &level.defaults);
+    let env_keys = level.environments.iter().chain([&own_keys]);
     plan.environment_files =
-        reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
-    plan.environment_refusal = environment.refusal.clone().filter(|_| !task);
-    plan.step_environment =
-        reader.environments.shared_sources(&environment).filter(|_| gets_step_files && !task);
+        reader.environments.describe_files(&mut reader.vars, env_keys, &context, &environment);
+    plan.environment_refusal = if task { None } else { environment.refusal.clone() };
+    let sources = reader.environments.shared_sources(&environment);
+    plan.step_environment = if gets_step_files && !task { sources } else { None };
     reader.environments.awaits_init_step = false;
 
     if is_external {
@@ -150,24 +130,8 @@ pub fn worker(
             external::warn_about_sandbox(&mut reader.vars, own, &plan);
         }
     } else {
-        sockets::worker(reader, own, &settings, &plan, mode);
-        if !reader.is_for_units {
-            plan.identity.limits.extend(resources::substitutes(&plan));
-            resources::advise(&mut reader.vars.report, &settings, &plan);
-        }
-        advice::worker(&mut reader.vars.report, &mut reader.programs, own, &settings, &plan, mode);
-        scheduling::check(&mut reader.vars.report, own, &settings, &plan);
-        paths::advise(&mut reader.vars, own, &settings, &plan);
-        if reader.vars.report.strict {
-            crate::tree::checks::access::report(
-                &mut reader.vars.report,
-                own.span,
-                &settings,
-                &plan,
-            );
-        }
+        check_local(reader, own, &settings, &mut plan, mode);
     }
-
     if !task && !is_external {
         plan.files = named_files::read(reader, &settings, &path);
     }
@@ -183,6 +147,73 @@ pub fn worker(
         ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(environment)
     });
     (if is_external { external::specification(child) } else { child }, named)
+}
+
+/// Returns the entries of a service's table, merged into the defaults that apply to it.
+fn with_defaults<'t>(own: &'t Table, level: &'t Level) -> Vec<Cow<'t, TableEntry>> {
+    let defaults = level.defaults.entries.iter().filter(|default| match &*default.key {
+        // The default probes describe services on this host.
+        "ready" | "health" | "busy" => own.text("kind") != Some("external"),
+        "container" => contained::inherits(&default.value, own),
+        _ => true,
+    });
+    layers::inherit(defaults, own)
+}
+
+/// Turns the plan of a service into that of its container's wrapper, and checks it against this
+/// host.
+fn enclose(
+    reader: &mut Reader,
+    settings: &DecodedTable,
+    container: &Container,
+    plan: &mut WorkerPlan,
+    mode: Mode,
+) {
+    container.enclose(plan);
+    plan.is_engine_ambiguous = contained::is_engine_ambiguous(settings);
+    if settings.table("container").is_some_and(|table| table.boolean("keep")) {
+        crate::plan::container::keep_files(plan);
+    }
+    if mode != Mode::Template {
+        contained::advise(&mut reader.vars.report, &mut reader.programs, settings, plan);
+    }
+}
+
+/// Checks a service that runs on this host, and adds the substitutes for the limits that the host
+/// cannot enforce.
+fn check_local(
+    reader: &mut Reader,
+    own: &Table,
+    settings: &DecodedTable,
+    plan: &mut WorkerPlan,
+    mode: Mode,
+) {
+    sockets::worker(reader, own, settings, plan, mode);
+    if !reader.is_for_units {
+        plan.identity.limits.extend(resources::substitutes(plan));
+        resources::advise(&mut reader.vars.report, settings, plan);
+    }
+    advice::worker(&mut reader.vars.report, &mut reader.programs, own, settings, plan, mode);
+    scheduling::check(&mut reader.vars.report, own, settings, plan);
+    paths::advise(&mut reader.vars, own, settings, plan);
+    if reader.vars.report.strict {
+        crate::tree::checks::access::report(&mut reader.vars.report, own.span, settings, plan);
+    }
+}
+
+/// Reduces the plan of a service to what a task uses.
+fn task_plan(whole: WorkerPlan) -> WorkerPlan {
+    WorkerPlan {
+        path: whole.path,
+        description: whole.description,
+        task: true,
+        output: Output::Null,
+        ready: whole.ready,
+        health: whole.health,
+        busy: whole.busy,
+        probe_options: whole.probe_options,
+        ..WorkerPlan::default()
+    }
 }
 
 /// Returns the engine's specification of a service, without its `after`. `own` is its table without
@@ -201,10 +232,10 @@ fn specification(
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker
     // reports that they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
-    let restart = match (oneshot, own.has("restart")) {
-        _ if job => Restart::Transient,
-        (true, false) => Restart::Transient,
-        _ => supervisor::restart(settings.keyword("restart"), Restart::Permanent),
+    let restart = if job || (oneshot && !own.has("restart")) {
+        Restart::Transient
+    } else {
+        supervisor::restart(settings.keyword("restart"), Restart::Permanent)
     };
 
     spec::Child {
@@ -313,10 +344,9 @@ fn build_environment(
     let selection =
         Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
     let mut environment = reader.environments.inherit(&reader.own_environment, selection);
-    for says in
-        level.environments.iter().chain([&EnvironmentKeys::of_service(own, &level.defaults)])
-    {
-        reader.environments.add(&mut environment, &mut reader.vars, says, context);
+    let own_keys = EnvironmentKeys::of_service(own, &level.defaults);
+    for env_keys in level.environments.iter().chain([&own_keys]) {
+        reader.environments.add(&mut environment, &mut reader.vars, env_keys, context);
     }
     environment
 }
@@ -347,7 +377,8 @@ fn build_plan(
     let id = ChildPath::new(&path).id().to_owned();
 
     // A container's working directory is inside it, but the service's own files are on the host.
-    let base = working_directory.as_ref().filter(|_| settings.table("container").is_none());
+    let is_contained = settings.table("container").is_some();
+    let base = if is_contained { None } else { working_directory.as_ref() };
     let at = |path: &str| {
         let path = encoding::to_path(path);
         base.map_or_else(|| path.clone(), |dir| dir.join(&path))
@@ -355,18 +386,17 @@ fn build_plan(
     let (environment, secret_names) =
         reader.environments.shared(&mut reader.vars, span, environment);
 
-    let ready =
-        settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
+    let ready = if oneshot || lazy { None } else { ready_probe(settings, at) };
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
     let unit = settings.text("unit");
-    // The proxy process of a unit or container reports when that has started.
-    let stands = (unit.is_some() || settings.table("container").is_some()) && !oneshot && !lazy;
-    let ready = ready.or_else(|| stands.then_some(Probe::Notify));
 
     let directories: Vec<PathBuf> =
         settings.strings("directories").unwrap_or_default().iter().map(|path| at(path)).collect();
-    let health =
-        health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot);
+    let health = if oneshot {
+        None
+    } else {
+        health::read_health(settings, ready.as_ref(), health_probe, at)
+    };
     let error_output = error_output(settings, at);
     let after_stop = after_stop(settings, unit.as_deref());
 
@@ -440,6 +470,13 @@ fn build_plan(
     }
 }
 
+fn ready_probe(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<Probe> {
+    let written = settings.table("ready").and_then(|table| probe(table, at));
+    // The proxy process of a unit or container reports when that has started.
+    let has_proxy = settings.text("unit").is_some() || settings.table("container").is_some();
+    if written.is_none() && has_proxy { Some(Probe::Notify) } else { written }
+}
+
 fn after_stop(settings: &DecodedTable, unit: Option<&str>) -> Vec<Vec<String>> {
     unit.map(super::unit::end).into_iter().chain(settings.commands("after_stop")).collect()
 }
@@ -503,14 +540,15 @@ fn error_output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option
     let keyword = settings.keyword("stderr");
     let is_destination =
         table.is_some() || keyword.is_some_and(|keyword| !matches!(keyword, "joined" | "separate"));
-    is_destination.then(|| {
-        let log_file = table.map(log_file).unwrap_or_default();
-        Box::new(ErrorOutput {
-            output: output(settings, "stderr", at),
-            log_file,
-            raw: keyword == Some("raw"),
-        })
-    })
+    if !is_destination {
+        return None;
+    }
+    let log_file = table.map(log_file).unwrap_or_default();
+    Some(Box::new(ErrorOutput {
+        output: output(settings, "stderr", at),
+        log_file,
+        raw: keyword == Some("raw"),
+    }))
 }
 
 /// Returns the destination in `key`, which is `output` or `stderr`.
@@ -553,8 +591,12 @@ fn log_file(table: &DecodedTable) -> LogFile {
 
 fn probe(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<Probe> {
     let text = |key| table.text(key);
-    None.or(table.boolean("notify").then_some(Probe::Notify))
-        .or(table.integer("fd").map(Probe::Fd))
+    if table.boolean("notify") {
+        return Some(Probe::Notify);
+    }
+    table
+        .integer("fd")
+        .map(Probe::Fd)
         .or(text("tcp").map(Probe::Tcp))
         .or(text("unix").map(|path| Probe::Unix(at(&path))))
         .or(text("http").map(|url| Probe::Http { url, status: table.integer("status") }))

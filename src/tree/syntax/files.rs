@@ -182,12 +182,13 @@ impl Files {
         let result = checked.and_then(|()| self.read_with(path, safe_path::read));
 
         let key = from_path(&self.key(path));
-        match &result {
-            Err(error) if safe_path::is_refusal(error) => {
-                self.lock().refusals.insert(key, error.to_string())
-            }
-            _ => self.lock().refusals.remove(&key),
-        };
+        if let Err(error) = &result
+            && safe_path::is_refusal(error)
+        {
+            self.lock().refusals.insert(key, error.to_string());
+        } else {
+            self.lock().refusals.remove(&key);
+        }
         result
     }
 
@@ -229,8 +230,10 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let bytes =
-            self.overlay.as_ref().map_or_else(|| from_disk(path), |overlay| overlay.read(&key))?;
+        let bytes = match &self.overlay {
+            Some(overlay) => overlay.read(&key)?,
+            None => from_disk(path)?,
+        };
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),
@@ -256,7 +259,11 @@ impl Files {
         let key = self.key(path);
         let own = self.memory_layers.get(&key).map(|(layer, _)| layer.clone());
         let whole = |mut layers: Vec<PathBuf>| {
-            layers.extend(own.filter(|own| !layers.contains(own)));
+            if let Some(own) = own
+                && !layers.contains(&own)
+            {
+                layers.push(own);
+            }
             let texts = layers.iter().map(|layer| from_path(layer)).collect();
             self.lock().layers.insert(from_path(&key), texts);
             layers
@@ -276,10 +283,10 @@ impl Files {
         }
 
         let dir = path.with_extension("d");
-        let entries = self
-            .overlay
-            .as_ref()
-            .map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
+        let entries = match &self.overlay {
+            Some(overlay) => overlay.list(&absolute(&dir)),
+            None => input::list(&dir),
+        };
         let mut layers = match entries {
             Ok(entries) => entries,
             Err(error)
@@ -306,10 +313,10 @@ impl Files {
         if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
-        let itself = self
-            .overlay
-            .as_ref()
-            .map_or_else(|| input::resolved(path), |overlay| overlay.resolve(&key));
+        let itself = match &self.overlay {
+            Some(overlay) => overlay.resolve(&key),
+            None => input::resolved(path),
+        };
         self.lock().links.insert(from_path(&key), from_path(&itself));
         itself
     }

@@ -77,8 +77,8 @@ impl Foreign {
             _ => return None,
         };
         // A short supervisord.conf can be valid TOML.
-        (has_line("[supervisord]") || toml::de::DeTable::parse(text).is_err())
-            .then_some(Foreign { what, format })
+        let is_foreign = has_line("[supervisord]") || toml::de::DeTable::parse(text).is_err();
+        is_foreign.then_some(Foreign { what, format })
     }
 
     /// Returns the command that converts the file at `path`.

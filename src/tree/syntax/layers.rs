@@ -100,7 +100,8 @@ fn convert(
     };
 
     let is_possible = is_root && vars.files.is_disk() && vars.relocation.is_none();
-    match is_possible.then(|| foreign::convert(&request)).flatten() {
+    let result = if is_possible { foreign::convert(&request) } else { None };
+    match result {
         Some(Ok(converted)) => {
             for warning in &converted.warnings {
                 vars.report.without_span(Severity::Warning, warning);
@@ -271,7 +272,9 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
             Some(&at) if at < below.len() => merge(below[at], table),
             Some(&at) => merge(&mut new[at - below.len()], table),
             None => {
-                places.extend(id.map(|id| (id, below.len() + new.len())));
+                if let Some(id) = id {
+                    places.insert(id, below.len() + new.len());
+                }
                 new.push(table);
             }
         }

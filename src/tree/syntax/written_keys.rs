@@ -195,7 +195,7 @@ impl ChildKeys {
         let is_default = |key: &Key, value: &TypedValue| {
             let text = value.to_string();
             text == default_text(key, false)
-                || key.default.is_empty() && ["false", "[]"].contains(&&*text)
+                || (key.default.is_empty() && ["false", "[]"].contains(&&*text))
         };
 
         let mut found = Vec::new();
@@ -289,10 +289,12 @@ fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String
                 _ => {}
             },
             _ if !none && settings.get(key.name).is_none() && !key.default.is_empty() => {
-                unwritten.push((key.name.to_owned(), default_text(key, otp)));
-                if let ("exhausted", true, Some(last)) = (key.name, group, unwritten.last_mut()) {
-                    last.1 = "\"failover\"".to_owned();
-                }
+                let default = if key.name == "exhausted" && group {
+                    "\"failover\"".to_owned()
+                } else {
+                    default_text(key, otp)
+                };
+                unwritten.push((key.name.to_owned(), default));
             }
             _ => {}
         }
@@ -346,10 +348,10 @@ fn push_defaults(into: &mut Vec<(String, String)>, table: &DecodedTable, inner: 
 
 /// Returns the default of a key in TOML syntax.
 fn default_text(key: &Key, otp: bool) -> String {
-    let text = match (key.name, otp) {
-        ("intensity", true) => "1",
-        ("period", true) => "5s",
-        ("initial_start", true) => "fail",
+    let text = match key.name {
+        "intensity" if otp => "1",
+        "period" if otp => "5s",
+        "initial_start" if otp => "fail",
         _ => key.default,
     };
     match key.kind {

@@ -77,6 +77,8 @@ pub enum Origin {
 pub struct Variables {
     /// The diagnostics so far.
     pub report: Report,
+
+    // The inputs.
     /// The value of `${tree}`, once the root's ID is known.
     pub tree: Option<String>,
     /// The value of `${host}`.
@@ -99,10 +101,14 @@ pub struct Variables {
     pub relocation: Option<Relocation>,
     /// The values of `${env.NAME}`.
     pub environment: BTreeMap<String, String>,
+
+    // Secrets.
     /// The names in `environment` that come from an environment file. Their values are never
     /// shown.
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
+
+    // The expansion in progress.
     scopes: Vec<BTreeMap<String, VariableState>>,
     /// The allowed values of the variables that list them, by scope and name.
     allowed: BTreeMap<(usize, String), Vec<Datum>>,
@@ -114,6 +120,8 @@ pub struct Variables {
     pub expanded: usize,
     /// The values that services have copied from their supervisors so far.
     inherited: usize,
+
+    // What has been used.
     /// Whether an expansion has used `${id}` or `${path}` since this was last reset.
     pub(crate) has_used_path: bool,
     /// Whether an expansion has used `${env.NAME}`.
@@ -326,7 +334,9 @@ impl Variables {
 
     /// Expands a list of strings. An element that expands to a list is spliced in.
     pub fn expand_list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
-        let mut all = Some(Vec::new());
+        let mut all = Vec::new();
+        // The loop continues after an error, so that it reports every element.
+        let mut is_complete = true;
         let mut spliced = 0;
         for element in list {
             if self.report.is_stopped() {
@@ -353,14 +363,11 @@ impl Variables {
                 return None;
             }
 
-            all = match (all, datum) {
-                (Some(mut all), Some(datum)) => {
-                    all.extend(datum.elements());
-                    Some(all)
-                }
-                _ => None,
-            };
+            match datum {
+                Some(datum) if is_complete => all.extend(datum.elements()),
+                _ => is_complete = false,
+            }
         }
-        all
+        is_complete.then_some(all)
     }
 }

@@ -160,9 +160,12 @@ impl Variables {
             // As in a shell, `:-` and `:?` treat an empty variable like an unset one.
             let set = value.filter(|value| !value.is_empty()).map(Datum::Text);
             if let Some(default) = tail.strip_prefix(":-") {
-                return set
-                    .map_or_else(|| self.default_value(span, default, context), Ok)
-                    .map_err(|fault| fault.widen_to(inner));
+                return match set {
+                    Some(datum) => Ok(datum),
+                    None => self
+                        .default_value(span, default, context)
+                        .map_err(|fault| fault.widen_to(inner)),
+                };
             }
             if let Some(message) = tail.strip_prefix(":?") {
                 return set.ok_or_else(|| {
@@ -201,7 +204,7 @@ impl Variables {
         self.has_used_environment = true;
         self.files.note_variable(name);
         let value = self.environment.get(name)?;
-        if self.secrets.contains(name) || is_secret_name(name) && may_be_secret(name, value) {
+        if self.secrets.contains(name) || (is_secret_name(name) && may_be_secret(name, value)) {
             self.used_secrets.insert(name.to_owned());
         }
         Some(value.clone())

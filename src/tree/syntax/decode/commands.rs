@@ -82,17 +82,18 @@ impl Decoder<'_, '_> {
                 return None;
             }
         };
-        let mut all = Some(Vec::new());
+        let mut all = Vec::new();
+        // The loop continues after an error, so that it reports every argument.
+        let mut is_complete = true;
         let subspan = self.vars.subspans(span, text);
         for word in words {
             let at = subspan(&word.range);
-            let datum = self.vars.expand(at, &word.text, self.context);
-            all = all.zip(datum).map(|(mut all, datum)| {
-                all.extend(datum.elements());
-                all
-            });
+            match self.vars.expand(at, &word.text, self.context) {
+                Some(datum) if is_complete => all.extend(datum.elements()),
+                _ => is_complete = false,
+            }
         }
-        all
+        is_complete.then_some(all)
     }
 
     /// Decodes `{ split = "..." }`, in which a variable can supply any number of arguments.

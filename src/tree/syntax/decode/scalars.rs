@@ -98,7 +98,10 @@ impl Decoder<'_, '_> {
         let word = || {
             hints::suggest_value(&written, words).map(|word| format!("did you mean \"{word}\"?"))
         };
-        let needless = || hints::why_unnecessary(&written).filter(|_| self.key.name == "kind");
+        let needless = || match self.key.name {
+            "kind" => hints::why_unnecessary(&written),
+            _ => None,
+        };
         let hint =
             table.or_else(word).or_else(|| needless().map(|why| format!("leave it out: {why}")));
         let shown = if let Data::Text(_) = self.value.data { quoted(&written) } else { written };

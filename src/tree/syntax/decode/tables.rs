@@ -56,7 +56,9 @@ impl Decoder<'_, '_> {
                     None
                 }
             };
-            pairs.extend(value.map(|value| (entry.key.clone(), value)));
+            if let Some(value) = value {
+                pairs.push((entry.key.clone(), value));
+            }
         }
 
         Some(TypedValue::Pairs(pairs))
@@ -120,17 +122,16 @@ impl Decoder<'_, '_> {
             }
             if whole {
                 http_options::check(self.vars, settings);
-            }
-            for entry in written.entries.iter().filter(|_| whole) {
-                if let Role::OptionOf(probe) = keys::role(&entry.key)
-                    && !written.has(probe)
-                {
-                    let message = format!("`{}` has no effect without `{probe}`", entry.key);
-                    self.vars.report.error(entry.key_span, message);
+                for entry in &written.entries {
+                    if let Role::OptionOf(probe) = keys::role(&entry.key)
+                        && !written.has(probe)
+                    {
+                        let message = format!("`{}` has no effect without `{probe}`", entry.key);
+                        self.vars.report.error(entry.key_span, message);
+                    }
                 }
             }
         }
-
         match self.key.name {
             "health" => health::check_health_table(self.vars, written, settings, whole),
             "reload" if whole => health::check_reload_table(self.vars, self.value, written),
@@ -143,7 +144,10 @@ impl Decoder<'_, '_> {
             "log_rate_limit" => Some("lines"),
             _ => None,
         };
-        if let Some(needed) = needed.filter(|needed| whole && !written.has(needed)) {
+        if let Some(needed) = needed
+            && whole
+            && !written.has(needed)
+        {
             let message = format!("`{}` as a table needs `{needed}`", self.key.name);
             self.vars.report.error(self.value.span, message);
         }
@@ -163,7 +167,10 @@ impl Decoder<'_, '_> {
 /// would accept them.
 pub fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) {
     let header = vars.report.sources.text(table.span).to_owned();
-    for entry in table.entries.iter().filter(|_| header.starts_with('[')) {
+    if !header.starts_with('[') {
+        return;
+    }
+    for entry in &table.entries {
         if keys::find(around, &entry.key).is_some() {
             vars.report
                 .error(
