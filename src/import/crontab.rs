@@ -79,21 +79,14 @@ fn import_text(
         numbered.map(|(n, line)| split_line(format!("{shown}:{}", n + 1), line)).collect();
 
     let mut out = Imported::default();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let (owner, assumption) =
         if let Owner::Unknown = owner { format::detect(asked, &lines) } else { (owner, None) };
-    out.notes.extend(assumption);
+    if let Some(assumption) = assumption {
+        out.notes.push(assumption);
+    }
 
-    let name =
-        asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
-    let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
-    root.comments.push("Generated from a crontab by `woodward import crontab`.".to_owned());
-    root.set("order", string("dependencies"));
-    let own_variables =
-        if let Owner::Unknown = owner { list(["HOME", "LOGNAME", "USER"]) } else { "false".into() };
-    root.set("defaults.pass_environment", own_variables);
-    root.set("defaults.stop", "{ kill = \"group\" }");
-    root.set("defaults.umask", string("0022"));
+    let mut root = new_root(asked, &owner);
     session.apply_to(&mut root, &mut out);
 
     let mut variables = BTreeMap::from([("PATH", DEFAULT_PATH), ("SHELL", "/bin/sh")]);
@@ -133,7 +126,7 @@ fn import_text(
                         totals.add_service(&node).map_err(too_much)?;
                         root.children.push(node);
                     }
-                    Err(why) => wrong.push(format!("{}: {why}", entry.place)),
+                    Err(why) => errors.push(format!("{}: {why}", entry.place)),
                 }
             }
         }
@@ -142,16 +135,44 @@ fn import_text(
         note_unused(&mut out, name, place);
     }
 
-    if root.children.is_empty() && wrong.is_empty() {
-        wrong.push(format!("{shown}: the file has no jobs"));
+    if root.children.is_empty() && errors.is_empty() {
+        errors.push(format!("{shown}: the file has no jobs"));
     }
-    if !wrong.is_empty() {
-        return Err(wrong);
+    if !errors.is_empty() {
+        return Err(errors);
     }
 
     for (job, name) in root.children.iter_mut().zip(names::of_jobs(&commands)) {
         job.id = name;
     }
+    for why in differences_from_cron(&lines, &variables) {
+        out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
+    }
+
+    out.text = super::render_tree(&root);
+    Ok(out)
+}
+
+/// Returns the root without children.
+fn new_root(asked: &Asked, owner: &Owner) -> Node {
+    let name =
+        asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
+    let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
+    root.comments.push("Generated from a crontab by `woodward import crontab`.".to_owned());
+    root.set("order", string("dependencies"));
+    let own_variables =
+        if let Owner::Unknown = owner { list(["HOME", "LOGNAME", "USER"]) } else { "false".into() };
+    root.set("defaults.pass_environment", own_variables);
+    root.set("defaults.stop", "{ kill = \"group\" }");
+    root.set("defaults.umask", string("0022"));
+    root
+}
+
+/// Returns the ways in which the tree behaves differently from cron for all these jobs.
+fn differences_from_cron(
+    lines: &[Line<'_>],
+    variables: &BTreeMap<&str, &str>,
+) -> Vec<&'static str> {
     let mut differences = Vec::new();
     if lines.iter().any(|line| matches!(line, Line::Job(entry) if entry.times != "@reboot")) {
         differences.extend([
@@ -165,12 +186,7 @@ fn import_text(
             "cron mails the output of a job; the tree logs it, and a failed run causes an alert",
         );
     }
-    for why in differences {
-        out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
-    }
-
-    out.text = super::render_tree(&root);
-    Ok(out)
+    differences
 }
 
 fn split_line(place: String, line: &str) -> Line<'_> {
@@ -409,7 +425,9 @@ fn schedule(times: &[String], variables: &BTreeMap<&str, &str>) -> Result<String
         }
     }
     let mut pairs = vec![("at", if let [one] = times { string(one) } else { list(times) })];
-    pairs.extend(set("CRON_TZ").map(|zone| ("zone", string(zone))));
+    if let Some(zone) = set("CRON_TZ") {
+        pairs.push(("zone", string(zone)));
+    }
     if let Some(delay) = set("RANDOM_DELAY") {
         let minutes: u16 =
             delay.parse().map_err(|_| "RANDOM_DELAY is not a number of minutes".to_owned())?;
@@ -436,6 +454,12 @@ fn split_input(text: &str) -> (String, Option<String>) {
         }
     }
     let command = parts.remove(0).trim_end().to_owned();
-    let input = Some(parts.join("\n")).filter(|input| !input.is_empty());
-    (command, input.map(|input| if input.ends_with('\n') { input } else { input + "\n" }))
+    let mut input = parts.join("\n");
+    if input.is_empty() {
+        return (command, None);
+    }
+    if !input.ends_with('\n') {
+        input.push('\n');
+    }
+    (command, Some(input))
 }

@@ -153,9 +153,13 @@ fn without_backslashes(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
-        match if c == '\\' { chars.next() } else { Some(c) } {
+        if c != '\\' {
+            out.push(c);
+            continue;
+        }
+        match chars.next() {
             // This newline replaced the `\n` of a `\\n`, so the first backslash stays.
-            Some('\n') if c == '\\' => out.push_str("\\\n"),
+            Some('\n') => out.push_str("\\\n"),
             next => out.push(next.unwrap_or(c)),
         }
     }
@@ -188,8 +192,8 @@ fn unescape(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
-        match (c, c == '\\') {
-            (_, true) => match chars.next() {
+        match c {
+            '\\' => match chars.next() {
                 Some('n') => out.push('\n'),
                 Some('r') => out.push('\r'),
                 Some('t') => out.push('\t'),
@@ -198,7 +202,7 @@ fn unescape(text: &str) -> String {
                 Some(other) => out.push(other),
                 None => out.push('\\'),
             },
-            (c, false) => out.push(c),
+            c => out.push(c),
         }
     }
     out

@@ -60,8 +60,8 @@ pub fn read(
         let value = code.trim();
         if value.is_empty() {
             // A blank line can be part of a multi-line value, but a comment line is not.
-            if let (Some(entry), false) =
-                (current_value(sections, section, key.as_deref()), commented)
+            if let Some(entry) = current_value(sections, section, key.as_deref())
+                && !commented
             {
                 entry.value.push('\n');
             }
@@ -100,8 +100,9 @@ pub fn read(
             };
             let name = name.trim().to_lowercase();
             let entry = IniValue { value: value.trim().to_owned(), location: place, file };
-            let earlier = sections[section].keys.insert(name.clone(), entry);
-            sections[section].replaced.extend(earlier.map(|earlier| (name.clone(), earlier)));
+            if let Some(earlier) = sections[section].keys.insert(name.clone(), entry) {
+                sections[section].replaced.push((name.clone(), earlier));
+            }
             key = Some(name);
         } else {
             errors.push(format!("{place}: this line comes before the first section"));

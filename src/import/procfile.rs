@@ -40,54 +40,37 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let shown = asked.file.display().to_string();
     let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
     let mut out = Imported::default();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
 
     let types = parse_types(&text, &shown, &mut out)?;
     if types.is_empty() {
-        wrong.push(format!("{shown}: the file has no NAME: COMMAND line"));
+        errors.push(format!("{shown}: the file has no NAME: COMMAND line"));
     }
 
     let directory = asked.directory();
-    let stem = || {
-        directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
-    };
-    let mut root = Node { id: id(&asked.id.clone().unwrap_or_else(stem)), ..Node::default() };
-    root.comments = vec![format!(
-        "Generated from a Procfile by `woodward import procfile`.{}",
-        if out.left.is_empty() {
-            ""
-        } else {
-            " Lines that begin with \"left:\" were not imported."
-        }
-    )];
-    root.comments.extend(
-        out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)),
-    );
-
-    let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut wrong);
+    let mut root = new_root(asked, &directory, &out.left);
+    let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut errors);
     root.set("order", string("dependencies"));
     root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
     root.set("defaults.stop", "{ kill = \"group\" }");
 
     let formation = parse_formation(&foreman.formation, &types).unwrap_or_else(|why| {
-        wrong.push(why);
+        errors.push(why);
         BTreeMap::new()
     });
     let mut totals = Totals::default();
     totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
 
-    let configured = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
-    let first = foreman.port.map_or_else(|| parse_port(configured.map_or("", String::as_str)), Ok);
-    let first = first.unwrap_or_else(|why| {
-        wrong.push(format!("{shown}: {why}"));
+    let first = first_port(asked, foreman, &variables).unwrap_or_else(|why| {
+        errors.push(format!("{shown}: {why}"));
         DEFAULT_PORT
     });
     if u16::try_from(first).is_err() {
-        wrong.push(format!(
+        errors.push(format!(
             "{shown}: the first port, {first}, is above 65535; choose another with --port"
         ));
-        return Err(wrong);
+        return Err(errors);
     }
 
     let instance = |name: &str, number: u32| {
@@ -139,16 +122,32 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         }
     }
 
-    if root.children.is_empty() && wrong.is_empty() {
-        wrong.push(format!("{shown}: --formation gives every process type 0 instances"));
+    if root.children.is_empty() && errors.is_empty() {
+        errors.push(format!("{shown}: --formation gives every process type 0 instances"));
     }
     let why = "foreman stops all processes when one exits; the tree restarts that process".into();
     out.notes.push(Remark { place: shown, what: String::new(), why });
-    if wrong.is_empty() {
+    if errors.is_empty() {
         Ok(Imported { text: super::render_tree(&root), ..out })
     } else {
-        Err(wrong)
+        Err(errors)
     }
+}
+
+/// Returns the root with its ID and its comments, which list the lines that are `left` out.
+fn new_root(asked: &Asked, directory: &Path, left: &[Remark]) -> Node {
+    let stem = || {
+        directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    };
+    let mut root = Node { id: id(&asked.id.clone().unwrap_or_else(stem)), ..Node::default() };
+    root.comments = vec![format!(
+        "Generated from a Procfile by `woodward import procfile`.{}",
+        if left.is_empty() { "" } else { " Lines that begin with \"left:\" were not imported." }
+    )];
+    root.comments
+        .extend(left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)));
+
+    root
 }
 
 /// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown`
@@ -197,6 +196,19 @@ fn parse_types<'a>(
     Ok(types)
 }
 
+/// Returns the port of the first process. `variables` are those of the environment files.
+fn first_port(
+    asked: &Asked,
+    foreman: &Foreman,
+    variables: &BTreeMap<String, String>,
+) -> Result<u32, String> {
+    if let Some(port) = foreman.port {
+        return Ok(port);
+    }
+    let configured = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
+    parse_port(configured.map_or("", String::as_str))
+}
+
 /// Parses the value of `PORT`. An empty value means the default.
 fn parse_port(text: &str) -> Result<u32, String> {
     match text.trim() {
@@ -214,14 +226,11 @@ fn import_env_files(
     foreman: &Foreman,
     root: &mut Node,
     out: &mut Imported,
-    wrong: &mut Vec<String>,
+    errors: &mut Vec<String>,
 ) -> BTreeMap<String, String> {
     let beside = asked.directory().join(".env");
-    let files = if foreman.env.is_empty() {
-        Some(beside).filter(|file| file.is_file()).into_iter().collect()
-    } else {
-        foreman.env.clone()
-    };
+    let files =
+        if foreman.env.is_empty() && beside.is_file() { vec![beside] } else { foreman.env.clone() };
 
     let mut all = BTreeMap::new();
     let mut plain = true;
@@ -237,7 +246,7 @@ fn import_env_files(
                         && !line.trim_start().starts_with('#')
                     {
                         if let Err(exceeded) = CHILDREN.check(out.notes.len()) {
-                            wrong.push(format!("{}: {exceeded}", file.display()));
+                            errors.push(format!("{}: {exceeded}", file.display()));
                             break;
                         }
                         // The line is not quoted, because it may be part of a secret.
@@ -250,7 +259,7 @@ fn import_env_files(
                     all.extend(pairs);
                 }
             }
-            Err(why) => wrong.push(why),
+            Err(why) => errors.push(why),
         }
     }
 
@@ -258,7 +267,9 @@ fn import_env_files(
         asked.path_in_tree(&std::path::absolute(file).unwrap_or_else(|_| file.clone()))
     };
     if files.is_empty() {
-    } else if plain {
+        return all;
+    }
+    if plain {
         root.set("environment_file", list(files.iter().map(absolute)));
         out.reads = files;
     } else {

@@ -41,7 +41,10 @@ fn checksum(text: &str) -> u64 {
 
 /// Returns the ID of a tree that an import has written.
 pub(super) fn tree_id(text: &str) -> Option<String> {
-    let tree = text.parse::<Table>().ok().filter(|_| hand(text) != Hand::Foreign)?;
+    let tree = text.parse::<Table>().ok()?;
+    if hand(text) == Hand::Foreign {
+        return None;
+    }
     tree.get("id")?.as_str().map(str::to_owned)
 }
 
@@ -63,11 +66,12 @@ pub(super) fn port_offsets(text: &str) -> BTreeMap<String, u32> {
 pub(super) fn started_children(text: &str) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
     visit_children(&text.parse().unwrap_or_default(), "", &mut |_, child| {
-        if ["autostart", "enabled"]
-            .iter()
-            .all(|key| child.get(*key) != Some(&Value::Boolean(false)))
+        let is_off = |key: &str| child.get(key) == Some(&Value::Boolean(false));
+        if !is_off("autostart")
+            && !is_off("enabled")
+            && let Some(id) = child.get("id").and_then(Value::as_str)
         {
-            ids.extend(child.get("id").and_then(Value::as_str).map(str::to_owned));
+            ids.insert(id.to_owned());
         }
     });
     ids

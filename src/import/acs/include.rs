@@ -174,7 +174,9 @@ fn resolve(from: &str, href: &str) -> Option<String> {
 /// Returns the element at a pointer such as `element(/1/2)`, which is the second child of the root.
 fn select(root: &Rc<Element>, pointer: &str) -> Option<Rc<Element>> {
     let mut steps = pointer.strip_prefix("element(/")?.strip_suffix(')')?.split('/');
-    steps.next().filter(|first| *first == "1")?;
+    if steps.next() != Some("1") {
+        return None;
+    }
     steps
         .try_fold(root, |element, step| {
             element.shared_children().get(step.parse::<usize>().ok()?.checked_sub(1)?)

@@ -369,14 +369,14 @@ fn build_placed_container(
         );
         report.warning(container.span, message);
     }
-    if let (Some(own), Some(place)) =
-        (of_project.and_then(|own| own.instance), of_project.map(|own| own.span))
+    if let Some(of_project) = of_project
+        && let Some(own) = of_project.instance
         && own != instance
     {
         let message = format!(
             "{name} belongs to instance {own} in the project, but the tree puts it in instance {instance}"
         );
-        report.warning(place, message);
+        report.warning(of_project.span, message);
     }
 
     let modifiers =
@@ -543,9 +543,12 @@ fn assign_ports(
             .get(&placed.id)
             .copied()
             .filter(|port| (*port as usize) < 2 * places && port % 2 == 0);
-        match own.filter(|port| taken.insert(*port)) {
-            Some(port) => placed.port_offset = port,
-            None => without.push(placed),
+        if let Some(port) = own
+            && taken.insert(port)
+        {
+            placed.port_offset = port;
+        } else {
+            without.push(placed);
         }
     }
 

@@ -85,7 +85,9 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
             all.into_iter().flat_map(Element::children).filter(|child| child.name() == "container")
         {
             element.warn_unknown(report, &[], &CONTAINER_ELEMENTS);
-            project.containers.extend(read_container(report, element));
+            if let Some(container) = read_container(report, element) {
+                project.containers.push(container);
+            }
         }
 
         // In these modes, the Command Center runs everything on its own host, but still saves the
@@ -131,14 +133,14 @@ fn read_container(report: &mut Report, element: &Element) -> Option<ProjectConta
         report.error(element.span(), "this container has no name");
         return None;
     };
-    let own = child_text(element, "useDedicatedSettings")
+    let is_dedicated = child_text(element, "useDedicatedSettings")
         .is_some_and(|text| text == "true" || text == "1");
     let modifiers = element.children().filter(|child| child.name() == "typeModifier");
     Some(ProjectContainer {
         lang: read_lang(report, element),
-        host: child_text(element, "remoteHost").filter(|_| own),
-        account: child_text(element, "remoteAccount").filter(|_| own),
-        instance: if own { read_instance(report, element, "scriptBase") } else { None },
+        host: if is_dedicated { child_text(element, "remoteHost") } else { None },
+        account: if is_dedicated { child_text(element, "remoteAccount") } else { None },
+        instance: if is_dedicated { read_instance(report, element, "scriptBase") } else { None },
         heap: read_heap_size(report, element),
         modifiers: modifiers
             .map(|child| child.text().to_owned())

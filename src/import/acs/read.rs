@@ -170,7 +170,9 @@ fn read_manager(report: &mut Report, root: &Element, deployment: &mut Deployment
 /// `None`.
 fn read_ping_interval(report: &mut Report, of: &Element, name: &str) -> Option<Duration> {
     let time = of.seconds(report, name)?;
-    if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
+    if let Some(attribute) = of.get(name)
+        && time < Duration::from_secs(1)
+    {
         report.warning(
             attribute.span,
             format!("{name} is {} s, but ACS ignores values below 1 s", attribute.value),
@@ -376,8 +378,10 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
 fn merge_duplicate_components(report: &mut Report, deployment: &mut Deployment) {
     let mut seen = BTreeMap::new();
     deployment.components.retain(|component| {
-        let Some(first) = seen.get(&component.name).copied().filter(|_| !component.is_wildcard())
-        else {
+        if component.is_wildcard() {
+            return true;
+        }
+        let Some(&first) = seen.get(&component.name) else {
             seen.insert(component.name.clone(), component.span);
             return true;
         };

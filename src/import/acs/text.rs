@@ -95,7 +95,10 @@ fn decode_as_declared(bytes: &[u8]) -> Result<String, DecodeError> {
 fn declared_encoding(bytes: &[u8]) -> Option<(usize, &str)> {
     let end = bytes.windows(2).take(256).position(|two| two == b"?>")?;
     let text = std::str::from_utf8(&bytes[..end]).ok()?;
-    let from = text.starts_with("<?xml").then(|| text.find("encoding"))??;
+    if !text.starts_with("<?xml") {
+        return None;
+    }
+    let from = text.find("encoding")?;
     let rest = &text[from + "encoding".len()..];
     let open = rest.find(['"', '\''])?;
     if !rest[..open].chars().all(|c| c == '=' || c.is_whitespace()) {

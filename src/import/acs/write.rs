@@ -60,7 +60,8 @@ fn providers(placement: &Placement) -> Vec<Provider> {
 /// Returns the IDs of the providers in the tree of one host. On a host that runs only containers,
 /// they are siblings of those.
 fn provider_ids(placement: &Placement, main: bool, containers: &[PlacedContainer]) -> Vec<String> {
-    let siblings: Vec<&PlacedContainer> = containers.iter().filter(|_| !main).collect();
+    let siblings: Vec<&PlacedContainer> =
+        if main { Vec::new() } else { containers.iter().collect() };
     providers(placement).iter().map(|provider| unused_id(&provider.id, &siblings)).collect()
 }
 

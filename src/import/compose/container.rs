@@ -95,10 +95,10 @@ impl<'a> Project<'a> {
     /// understand.
     pub(super) fn namespace_mode(&self, mode: &'a str) -> String {
         let other = mode.strip_prefix("service:");
-        other.map_or_else(
-            || mode.to_owned(),
-            |other| format!("container:{}", self.container_of(other)),
-        )
+        match other {
+            Some(other) => format!("container:{}", self.container_of(other)),
+            None => mode.to_owned(),
+        }
     }
 
     pub(super) fn convert_container(
@@ -140,16 +140,17 @@ impl<'a> Project<'a> {
             ("image", string(&image)),
             ("engine", string(self.runtime)),
             ("name", string(&name)),
+            ("keep", "true".to_owned()),
         ];
-        pairs.push(("keep", "true".to_owned()));
-        pairs.extend(run.network.map(|network| ("network", string(&network))));
-        let lists = [("mounts", run.mounts), ("ports", run.ports), ("options", run.options)];
-        pairs.extend(
-            lists
-                .into_iter()
-                .filter(|(_, texts)| !texts.is_empty())
-                .map(|(key, texts)| (key, list(texts))),
-        );
+        if let Some(network) = &run.network {
+            pairs.push(("network", string(network)));
+        }
+        for (key, texts) in [("mounts", run.mounts), ("ports", run.ports), ("options", run.options)]
+        {
+            if !texts.is_empty() {
+                pairs.push((key, list(texts)));
+            }
+        }
         node.set("container", table(pairs));
     }
 
@@ -168,7 +169,9 @@ impl<'a> Project<'a> {
             add_assignments(options, flag, yaml, key);
         }
         for (key, flag) in BOOLEAN_FLAGS {
-            options.extend(yaml.boolean_of(key).map(|on| format!("{flag}={on}")));
+            if let Some(on) = yaml.boolean_of(key) {
+                options.push(format!("{flag}={on}"));
+            }
         }
 
         for (key, flag) in [("pid", "--pid"), ("ipc", "--ipc")] {

@@ -57,7 +57,8 @@ pub fn load(request: &Asked, report: &mut Report) -> Loaded {
 }
 
 fn default_env_file(directory: &Path) -> Vec<PathBuf> {
-    Some(directory.join(".env")).into_iter().filter(|file| file.is_file()).collect()
+    let file = directory.join(".env");
+    if file.is_file() { vec![file] } else { Vec::new() }
 }
 
 /// Returns the variables that `files` define.
@@ -99,13 +100,14 @@ fn project_files(
     }
     let beside =
         OVERRIDE_FILES.iter().map(|other| own.with_file_name(other)).find(|other| other.is_file());
-    match beside.filter(|_| DEFAULT_FILES.iter().any(|default| name == *default)) {
-        Some(other) => {
+    let has_default_name = DEFAULT_FILES.iter().any(|default| name == *default);
+    match beside {
+        Some(other) if has_default_name => {
             let why = "this override file was merged into the main file, as Compose does";
             let note = (other.display().to_string(), why);
             (vec![own, other], Some(note))
         }
-        None => (vec![own], None),
+        _ => (vec![own], None),
     }
 }
 
@@ -151,7 +153,13 @@ fn parse(report: &mut Report, path: &Path) -> Vec<Yaml> {
         report.totals.add_text(size).map_err(|exceeded| cannot(exceeded.into()))?;
         Ok(documents)
     });
-    documents.map_err(|why| report.errors.push(why)).unwrap_or_default()
+    match documents {
+        Ok(documents) => documents,
+        Err(why) => {
+            report.errors.push(why);
+            Vec::new()
+        }
+    }
 }
 
 /// Loads the main project or an included one.
@@ -259,8 +267,11 @@ impl Loader<'_> {
             for (name, node) in
                 environment.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null)
             {
-                let own = variables.get(name).filter(|_| !self.variables.contains_key(name));
-                node.value = own.cloned().map_or(Value::Null, Value::Text);
+                if let Some(own) = variables.get(name)
+                    && !self.variables.contains_key(name)
+                {
+                    node.value = Value::Text(own.clone());
+                }
             }
         }
 
@@ -315,10 +326,10 @@ impl Loader<'_> {
         directory: &Path,
         depth: usize,
     ) {
-        let Some(extends) = service.take("extends").filter(|_| self.report.errors.is_empty())
-        else {
+        let Some(extends) = service.take("extends") else { return };
+        if !self.report.errors.is_empty() {
             return;
-        };
+        }
         if let Err(exceeded) = NESTING.check(depth) {
             return self.report.error(
                 extends.place,

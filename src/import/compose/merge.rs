@@ -40,7 +40,11 @@ pub fn normalize(document: &mut Node) {
             ("build", Value::Text(context)) => {
                 node.value = Value::Map(vec![("context".to_owned(), text(context))]);
             }
-            ("build", _) => node.get_mut("args").into_iter().for_each(convert_to_map),
+            ("build", _) => {
+                if let Some(args) = node.get_mut("args") {
+                    convert_to_map(args);
+                }
+            }
             ("extra_hosts", Value::Map(pairs)) => {
                 let entries = pairs.iter().flat_map(|(host, addresses)| {
                     let entry = move |address: &Node| match address.peek_text() {
@@ -138,8 +142,9 @@ pub fn finish(document: &mut Node) {
     remove_resets(document);
     let services = document.get_mut("services").map(Node::pairs_mut).unwrap_or_default();
     for (key, node) in services.iter_mut().flat_map(|(_, service)| service.pairs_mut()) {
-        if let (Value::List(items), false) =
-            (&mut node.value, key == "command" || key == "entrypoint")
+        if let Value::List(items) = &mut node.value
+            && key != "command"
+            && key != "entrypoint"
         {
             *items = keep_last(std::mem::take(items), |item| identity(key, item));
         }
@@ -155,7 +160,9 @@ fn remove_resets(node: &mut Node) {
     for (_, node) in node.pairs_mut().iter_mut() {
         remove_resets(node);
     }
-    node.items_mut().iter_mut().for_each(remove_resets);
+    for item in node.items_mut() {
+        remove_resets(item);
+    }
 }
 
 /// Returns the text that identifies an item in the list of a service's `key`. For a mount, this is
@@ -163,10 +170,10 @@ fn remove_resets(node: &mut Node) {
 fn identity(key: &str, item: &Node) -> Option<String> {
     let field = |name: &str| item.peek(name).and_then(Node::peek_text);
     let text = match (key, item.peek_text()) {
-        ("volumes" | "devices", Some(text)) => text.split(':').find_map({
-            let mut is_source = text.contains(":/");
-            move |part| (!std::mem::take(&mut is_source)).then_some(part)
-        }),
+        ("volumes" | "devices", Some(text)) => {
+            let has_source = text.contains(":/");
+            text.split(':').nth(if has_source { 1 } else { 0 })
+        }
         ("volumes" | "devices", None) => field("target"),
         ("secrets", text) => text
             .or(field("target"))

@@ -238,11 +238,14 @@ impl<'a> Project<'a> {
     fn setup_oneshot(&self, id: &str) -> Option<Node> {
         let lines = self.setup.iter().filter(|((owner, _), _)| *owner == id);
         let lines: Vec<&str> = lines.map(|(_, line)| line.as_str()).collect();
+        if lines.is_empty() {
+            return None;
+        }
         let mut node = Node { id: id.to_owned(), ..Node::default() };
         node.set("kind", string("oneshot"));
         node.set("command", list(["sh", "-ec", &lines.join("\n")]));
         node.set("stop", "{ kill = \"group\" }");
-        (!lines.is_empty()).then_some(node)
+        Some(node)
     }
 
     /// Resolves a host path as Compose does.

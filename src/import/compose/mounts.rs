@@ -20,7 +20,11 @@ impl<'a> Project<'a> {
         for (index, volume) in yaml.get("volumes").into_iter().flat_map(Yaml::items).enumerate() {
             let path = format!("{}.volumes[{index}]", service.path);
             match volume.text().map(|text| (text, text.split_once(':'))) {
-                None => created.extend(self.long_volume(volume, &path, run, node)),
+                None => {
+                    if let Some(source) = self.long_volume(volume, &path, run, node) {
+                        created.push(source);
+                    }
+                }
                 Some((text, Some(("", _)))) => {
                     self.report.error(volume.place, format!("{path}: {text}: the source is empty"))
                 }
@@ -32,7 +36,9 @@ impl<'a> Project<'a> {
                         self.named_volume(source, node)
                     };
                     run.mounts.push(format!("{source}:{rest}"));
-                    created.extend(is_path.then_some(source));
+                    if is_path {
+                        created.push(source);
+                    }
                 }
                 Some((text, Some((_, mode)))) if !matches!(mode, "ro" | "rw") => {
                     self.report.error(
@@ -87,23 +93,28 @@ impl<'a> Project<'a> {
         let is_read_only = volume.boolean_of("read_only") == Some(true);
         self.report.ignore_unused(volume, path, "consistency", "this key has no effect on Linux");
 
-        let mut modes: Vec<String> = is_read_only.then(|| "ro".to_owned()).into_iter().collect();
+        let mut modes = if is_read_only { vec!["ro".to_owned()] } else { Vec::new() };
         let short = |start: String, modes: &[String]| match modes {
             [] => start,
             _ => format!("{start}:{}", modes.join(",")),
         };
         if kind == "tmpfs" {
-            let size = detail("size").map(|size| size.trim_end_matches(['b', 'B']));
-            modes.extend(size.map(|size| format!("size={size}")));
+            if let Some(size) = detail("size") {
+                modes.push(format!("size={}", size.trim_end_matches(['b', 'B'])));
+            }
             let mode = details
                 .and_then(|details| details.parse_of("mode", |text| text.parse::<u32>().ok()));
-            modes.extend(mode.map(|mode| format!("mode={mode:o}")));
+            if let Some(mode) = mode {
+                modes.push(format!("mode={mode:o}"));
+            }
             add_flag(&mut run.options, "--tmpfs", &short(target.to_owned(), &modes));
             return None;
         }
 
         let mut fields = vec![format!("type={kind}"), format!("target={target}")];
-        fields.extend(is_read_only.then(|| "readonly".to_owned()));
+        if is_read_only {
+            fields.push("readonly".to_owned());
+        }
         if kind == "bind" {
             let Some(source) = volume.text_of("source").map(|source| self.host_path(source)) else {
                 self.report.error(volume.place, format!("{path}: a bind mount needs a `source`"));
@@ -118,7 +129,9 @@ impl<'a> Project<'a> {
                 return is_created.then_some(source);
             }
             fields.push(format!("source={source}"));
-            fields.extend(detail("propagation").map(|mode| format!("bind-propagation={mode}")));
+            if let Some(mode) = detail("propagation") {
+                fields.push(format!("bind-propagation={mode}"));
+            }
         } else {
             let source = volume.text_of("source").map(|source| self.named_volume(source, node));
             if source.is_none() {
@@ -126,11 +139,15 @@ impl<'a> Project<'a> {
             }
             let subpath = detail("subpath");
             if let (Some(source), None) = (&source, subpath) {
-                modes.extend(is_set("nocopy").then(|| "nocopy".to_owned()));
+                if is_set("nocopy") {
+                    modes.push("nocopy".to_owned());
+                }
                 run.mounts.push(short(format!("{source}:{target}"), &modes));
                 return None;
             }
-            fields.extend(source.map(|source| format!("source={source}")));
+            if let Some(source) = source {
+                fields.push(format!("source={source}"));
+            }
             if let Some(subpath) = subpath {
                 fields.push(format!(
                     "{}subpath={subpath}",
@@ -139,9 +156,9 @@ impl<'a> Project<'a> {
                 let why = "the service does not start under a version of the runtime that cannot mount a subpath";
                 self.report.note(volume.place, &format!("{path}.volume.subpath"), why);
             }
-            fields.extend(
-                (!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()),
-            );
+            if !self.is_podman() && is_set("nocopy") {
+                fields.push("volume-nocopy".to_owned());
+            }
         }
 
         // The option is one CSV record.

@@ -47,18 +47,16 @@ impl<'a> Project<'a> {
             let mut fields: Vec<(&str, &str)> =
                 aliases.into_iter().map(|alias| ("alias", alias)).collect();
             for (key, field) in [("ipv4_address", "ip"), ("ipv6_address", "ip6")] {
-                fields.extend(
-                    given.and_then(|given| given.text_of(key)).map(|address| (field, address)),
-                );
+                if let Some(address) = given.and_then(|given| given.text_of(key)) {
+                    fields.push((field, address));
+                }
             }
 
             // docker applies the separate flags to the first network, and podman to all of them.
             if run.network.is_none() && (is_only || !self.is_podman()) {
-                fields.extend(
-                    given
-                        .and_then(|given| given.text_of("mac_address"))
-                        .map(|mac| ("mac-address", mac)),
-                );
+                if let Some(mac) = given.and_then(|given| given.text_of("mac_address")) {
+                    fields.push(("mac-address", mac));
+                }
                 for (field, value) in fields {
                     let flag = if field == "alias" { "network-alias" } else { field };
                     add_flag(&mut run.options, &format!("--{flag}"), value);
@@ -104,7 +102,9 @@ impl<'a> Project<'a> {
         add_assignments(&mut options, "--opt", definition, "driver_opts");
         add_assignments(&mut options, "--label", definition, "labels");
         for (key, flag) in [("internal", "--internal"), ("enable_ipv6", "--ipv6")] {
-            options.extend((definition.boolean_of(key) == Some(true)).then(|| flag.to_owned()));
+            if definition.boolean_of(key) == Some(true) {
+                options.push(flag.to_owned());
+            }
         }
         self.report.ignore_unused(
             definition,

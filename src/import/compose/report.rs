@@ -42,8 +42,9 @@ impl Report {
 
     /// Records that an item was converted but behaves differently.
     pub fn note(&mut self, place: Place, what: &str, why: &str) {
-        let remark = self.remark(place, what, why);
-        self.out.notes.extend(remark);
+        if let Some(remark) = self.remark(place, what, why) {
+            self.out.notes.push(remark);
+        }
     }
 
     /// Consumes `key` of the mapping at `path` with a note, if it is set.

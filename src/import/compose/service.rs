@@ -157,8 +157,8 @@ impl<'a> Project<'a> {
         self.convert_environment(service, node);
         self.convert_dependencies(service, node);
 
-        if let Some(profiles) =
-            yaml.get("profiles").filter(|_| !yaml.texts_of("profiles").is_empty())
+        if let Some(profiles) = yaml.get("profiles")
+            && !yaml.texts_of("profiles").is_empty()
         {
             let what =
                 format!("{}: profiles {}", service.name, yaml.texts_of("profiles").join(", "));
@@ -213,7 +213,8 @@ impl<'a> Project<'a> {
             // A container cannot start without the one whose volumes or namespaces it uses.
             let is_shared = service.shares_with().contains(&name);
             let other = self.service(name).filter(|other| !is_optional || self.is_enabled(other));
-            match (&other, given.filter(|_| is_optional)) {
+            let optional = if is_optional { given } else { None };
+            match (&other, optional) {
                 (None, None) => {
                     let why = format!("{} depends on {name}: no such service", service.name);
                     self.report.error(service.yaml.place, why);
@@ -242,7 +243,9 @@ impl<'a> Project<'a> {
 
             let is_needed = !is_optional || is_oneshot || is_shared;
             let key = if is_needed { &mut node.after } else { &mut node.optional_after };
-            key.extend(other.iter().flat_map(|other| self.replica_ids(other)));
+            if let Some(other) = &other {
+                key.extend(self.replica_ids(other));
+            }
         }
     }
 
@@ -315,10 +318,9 @@ impl<'a> Project<'a> {
                     self.report.ignore_unused(policy, &path, key, SWARM_ONLY);
                 }
                 let condition = policy.text_of("condition").unwrap_or("any");
-                (
-                    condition,
-                    (condition == "on-failure").then(|| policy.text_of("max_attempts")).flatten(),
-                )
+                let attempts =
+                    if condition == "on-failure" { policy.text_of("max_attempts") } else { None };
+                (condition, attempts)
             }
             None => {
                 let text = yaml.text_of("restart").unwrap_or("no");

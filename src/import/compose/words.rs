@@ -23,9 +23,14 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
             ('\'' | '"', Some(open)) if open == c => quote = None,
             (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
             (';' | '&' | '|' | '<' | '>', None) => {
+                // In `2>file`, the number belongs to the redirection.
                 let is_descriptor =
-                    |word: &String| c == '>' && word.starts_with(|c: char| c.is_ascii_digit());
-                words.extend(word.filter(|word| !is_descriptor(word)));
+                    |word: &str| c == '>' && word.starts_with(|c: char| c.is_ascii_digit());
+                if let Some(word) = word
+                    && !is_descriptor(&word)
+                {
+                    words.push(word);
+                }
                 return Some((words, &text[at..]));
             }
             _ => {

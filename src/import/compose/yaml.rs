@@ -346,7 +346,10 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
             anchored.add(node.extent())?;
             anchors.insert(anchor, node.clone());
         }
-        open.last_mut().map_or(&mut documents, |(_, _, entries)| entries).push(node);
+        match open.last_mut() {
+            Some((_, _, entries)) => entries.push(node),
+            None => documents.push(node),
+        }
     }
 
     Ok(documents)
@@ -403,7 +406,9 @@ fn number(text: &str) -> Option<String> {
     let prefixed =
         prefixes.iter().find_map(|(prefix, radix)| Some((digits.strip_prefix(*prefix)?, *radix)));
     let (digits, radix) = prefixed.unwrap_or((digits, 10));
-    if let (Ok(integer), false) = (u64::from_str_radix(digits, radix), digits.starts_with('+')) {
+    if let Ok(integer) = u64::from_str_radix(digits, radix)
+        && !digits.starts_with('+')
+    {
         return Some(format!(
             "{}{integer}",
             if plain.starts_with('-') && integer > 0 { "-" } else { "" }

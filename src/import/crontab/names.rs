@@ -43,13 +43,17 @@ fn words(command: &str) -> impl Iterator<Item = &str> {
     let previous = std::iter::once("").chain(command.split_whitespace());
     previous.zip(command.split_whitespace()).filter_map(|(previous, word)| {
         let is_option =
-            word.starts_with('-') || previous.starts_with('-') && !word.starts_with('/');
+            word.starts_with('-') || (previous.starts_with('-') && !word.starts_with('/'));
         let name = word.trim_end_matches('/').rsplit('/').next()?.split('.').next()?;
         let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
             && name.len() <= 32
             && id(name) == name;
-        (is_name && name != "null" && !is_option && !word.contains('=') && !word.contains("://"))
-            .then_some(name)
+        let is_assignment_or_url = word.contains('=') || word.contains("://");
+        if is_name && name != "null" && !is_option && !is_assignment_or_url {
+            Some(name)
+        } else {
+            None
+        }
     })
 }
 

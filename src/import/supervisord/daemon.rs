@@ -62,15 +62,13 @@ impl<'a> Importer<'a> {
         self.inherit_from_command();
 
         let mut environment = BTreeMap::from([("SUPERVISOR_ENABLED", "1")]);
-        let inherited = self.daemon.environment.iter().filter(|_| self.direct.is_none());
-        environment.extend(inherited.map(|(name, value)| (name.as_str(), value.as_str())));
-        root.lines.insert(
-            0,
-            (
-                "environment".to_owned(),
-                table(environment.into_iter().map(|(name, value)| (name, string(value)))),
-            ),
-        );
+        if self.direct.is_none() {
+            for (name, value) in &self.daemon.environment {
+                environment.insert(name.as_str(), value.as_str());
+            }
+        }
+        let environment = table(environment.into_iter().map(|(name, value)| (name, string(value))));
+        root.lines.insert(0, ("environment".to_owned(), environment));
     }
 
     /// Takes over what the `supervisord` command has determined from its options.

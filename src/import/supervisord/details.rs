@@ -67,9 +67,10 @@ impl Details {
     pub(crate) fn to_fields(&self, asked: &Asked) -> Map<String, Value> {
         let mut fields = Map::new();
         for (key, default) in keys() {
-            let given = self.get(&key, asked);
-            let given =
-                given.or_else(|| self.get("stopasgroup", asked).filter(|_| key == "killasgroup"));
+            let mut given = self.get(&key, asked);
+            if given.is_none() && key == "killasgroup" {
+                given = self.get("stopasgroup", asked);
+            }
             let text = given.as_deref().unwrap_or(default).trim();
 
             let value = match (key.as_str(), default) {

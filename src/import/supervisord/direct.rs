@@ -173,11 +173,11 @@ fn stage(priority: i64) -> String {
 /// Undoes the one default of `semantics = "otp"` that supervisord does not share.
 fn retry_failed_starts(supervisor: &mut Node) {
     supervisor.set("initial_start", string("retry"));
-    supervisor
-        .children
-        .iter_mut()
-        .filter(|child| !child.children.is_empty())
-        .for_each(retry_failed_starts);
+    for child in &mut supervisor.children {
+        if !child.children.is_empty() {
+            retry_failed_starts(child);
+        }
+    }
 }
 
 /// Converts the file, or returns its errors and everything that cannot be converted.

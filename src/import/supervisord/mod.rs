@@ -169,13 +169,17 @@ impl<'a> Importer<'a> {
         let mut children = Vec::new();
         let mut grouped = BTreeSet::new();
         for (name, section) in source.sections_of_kind("group") {
-            children.extend(self.convert_group(name, section, &mut grouped));
+            if let Some(group) = self.convert_group(name, section, &mut grouped) {
+                children.push(group);
+            }
         }
 
+        let mut sections: Vec<_> = source.sections_of_kind("program").collect();
         // A tree file has no keys for event listeners.
-        let runs_listeners = self.direct.is_some();
-        let listeners = source.sections_of_kind("eventlistener").filter(|_| runs_listeners);
-        for (name, section) in source.sections_of_kind("program").chain(listeners) {
+        if self.direct.is_some() {
+            sections.extend(source.sections_of_kind("eventlistener"));
+        }
+        for (name, section) in sections {
             if grouped.contains(&*section.name) {
                 continue;
             }
@@ -183,11 +187,8 @@ impl<'a> Importer<'a> {
             // A process with another name needs a supervisor, because scripts also use the name of
             // the program.
             if matches!(processes.as_slice(), [((_, process), _)] if process == name) {
-                children.extend(
-                    processes
-                        .pop()
-                        .map(|((priority, _), node)| ((priority, name.to_owned()), node)),
-                );
+                let ((priority, _), node) = processes.remove(0);
+                children.push(((priority, name.to_owned()), node));
             } else if let Some(&((priority, _), _)) = processes.first() {
                 children.push(((priority, name.to_owned()), group(name, processes)));
             }

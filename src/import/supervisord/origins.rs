@@ -39,9 +39,8 @@ pub(super) fn of_lines(
         }
 
         let path = ids.join("/");
-        let origin = sections.get(&path).map_or(
-            Origin { location: file.to_owned(), service: None },
-            |section| {
+        let origin = match sections.get(&path) {
+            Some(section) => {
                 let key = RENAMED_KEYS
                     .iter()
                     .find(|(own, _)| *own == key)
@@ -52,9 +51,13 @@ pub(super) fn of_lines(
                     location: location.clone(),
                     service: Some((path.clone(), format!("[{}]", section.name))),
                 }
-            },
-        );
-        if let Some(header) = origins.last_mut().filter(|_| key == "id" && ids.len() > 1) {
+            }
+            None => Origin { location: file.to_owned(), service: None },
+        };
+        if let Some(header) = origins.last_mut()
+            && key == "id"
+            && ids.len() > 1
+        {
             header.clone_from(&origin);
         }
         origins.push(origin);

@@ -65,7 +65,10 @@ impl<'a> Importer<'a> {
     ) -> Vec<String> {
         let output = self.target(section, "stdout", names, &node.id, &mut program.stdout);
         output.describe("stdout", details);
-        let mut logs = Vec::from_iter((output != Target::Nowhere).then(|| "stdout".to_owned()));
+        let mut logs = Vec::new();
+        if output != Target::Nowhere {
+            logs.push("stdout".to_owned());
+        }
         let destination = self.destination(section, "stdout", &output, names);
         if output != Target::Auto {
             node.set("output", destination);
@@ -81,7 +84,9 @@ impl<'a> Importer<'a> {
         errors.describe("stderr", details);
         let has_copies = [program.stdout, program.stderr] != [Copies::default(); 2];
         let is_joined = errors == output && !has_copies && errors != Target::Memory;
-        logs.extend((errors != Target::Nowhere).then(|| "stderr".to_owned()));
+        if errors != Target::Nowhere {
+            logs.push("stderr".to_owned());
+        }
         if is_joined && matches!(errors, Target::File(_)) {
             let why =
                 "both streams go to one file, which is rotated as specified for standard output";
@@ -184,8 +189,13 @@ impl<'a> Importer<'a> {
         let size_key = format!("{stream}_logfile_maxbytes");
         let keep_key = format!("{stream}_logfile_backups");
         let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
-        let is_rotated = size > 0
-            && matches!(target, Target::File(file) | Target::Temporary(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));
+        let is_regular_file = match target {
+            Target::File(file) | Target::Temporary(file) => {
+                !file.starts_with("/dev/") || file.starts_with("/dev/shm/")
+            }
+            _ => false,
+        };
+        let is_rotated = size > 0 && is_regular_file;
 
         let why = "no effect, because the stream does not go to a log file that is rotated";
         if !is_rotated {
@@ -224,7 +234,9 @@ impl<'a> Importer<'a> {
                 };
                 keys.push(("mode", string(&format!("{mode:04o}"))));
                 keys.push(("preserve", "true".to_owned()));
-                keys.extend(self.daemon.user.as_ref().map(|user| ("user", string(user))));
+                if let Some(user) = &self.daemon.user {
+                    keys.push(("user", string(user)));
+                }
                 table(keys)
             }
         }

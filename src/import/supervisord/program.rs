@@ -122,25 +122,8 @@ impl<'a> Importer<'a> {
             let process = named
                 .and_then(|entry| self.expand_now("process_name", entry, &names))
                 .unwrap_or_else(|| name.to_owned());
-            if id(&process) != process {
-                self.note(
-                    &section.location,
-                    &process,
-                    &format!("this is not a valid id, so the service is named {}", id(&process)),
-                );
-            }
-
-            let mut node = Node { id: process.clone(), ..Node::default() };
-            self.convert_command(command, &names, &mut node);
-            node.set(
-                "environment",
-                self.environment_of(&process, group, &names, server_url.as_deref()),
-            );
-            if let Some(entry) = self.take(section, "directory") {
-                let directory = self.expand_for_run(entry, &names);
-                node.set("working_directory", string(&self.resolve_path(entry, &directory)));
-            }
-
+            let mut node =
+                self.new_service(section, command, &process, group, &names, server_url.as_deref());
             let mut program = Program { name: process.clone(), ..template.clone() };
             let mut details = self.details_of(section, &names);
             let logs = self.convert_output(section, &names, &mut node, &mut program, &mut details);
@@ -166,6 +149,30 @@ impl<'a> Importer<'a> {
         }
 
         processes
+    }
+
+    /// Returns the service of one process, with its command, environment and working directory.
+    fn new_service(
+        &mut self,
+        section: &'a Section,
+        command: &IniValue,
+        process: &str,
+        group: &str,
+        names: &Names,
+        server_url: Option<&str>,
+    ) -> Node {
+        if id(process) != process {
+            let why = format!("this is not a valid id, so the service is named {}", id(process));
+            self.note(&section.location, process, &why);
+        }
+        let mut node = Node { id: process.to_owned(), ..Node::default() };
+        self.convert_command(command, names, &mut node);
+        node.set("environment", self.environment_of(process, group, names, server_url));
+        if let Some(entry) = self.take(section, "directory") {
+            let directory = self.expand_for_run(entry, names);
+            node.set("working_directory", string(&self.resolve_path(entry, &directory)));
+        }
+        node
     }
 
     fn convert_command(&mut self, command: &IniValue, names: &Names, node: &mut Node) {
@@ -213,7 +220,9 @@ impl<'a> Importer<'a> {
             ("SUPERVISOR_PROCESS_NAME", process),
             ("SUPERVISOR_GROUP_NAME", group),
         ]);
-        all.extend(server_url.map(|url| ("SUPERVISOR_SERVER_URL", url)));
+        if let Some(url) = server_url {
+            all.insert("SUPERVISOR_SERVER_URL", url);
+        }
         all.retain(|name, _| !self.daemon.environment.contains_key(*name));
         if self.direct.is_some() {
             // Each group keeps the environment with which it was added.

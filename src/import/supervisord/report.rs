@@ -69,8 +69,9 @@ impl<'a> Importer<'a> {
     }
 
     pub(super) fn note(&mut self, place: &str, what: &str, why: &str) {
-        let remark = self.new_remark(place, abbreviate(what), why);
-        self.out.notes.extend(remark);
+        if let Some(remark) = self.new_remark(place, abbreviate(what), why) {
+            self.out.notes.push(remark);
+        }
     }
 
     /// Reports a difference in behaviour, only at the first place to which it applies.
@@ -83,8 +84,9 @@ impl<'a> Importer<'a> {
 
     /// Reports an item that is not imported.
     pub(super) fn skip(&mut self, place: &str, what: &str, why: &str) {
-        let remark = self.new_remark(place, abbreviate(what), why);
-        self.out.left.extend(remark);
+        if let Some(remark) = self.new_remark(place, abbreviate(what), why) {
+            self.out.left.push(remark);
+        }
     }
 
     pub(super) fn skip_key(&mut self, section: &'a Section, key: &str, why: &str) {
@@ -157,23 +159,7 @@ impl<'a> Importer<'a> {
         }
 
         for section in &source.sections {
-            let (kind, has_name) = section
-                .name
-                .split_once(':')
-                .map_or((&*section.name, false), |(kind, _)| (kind, true));
-            match (kind, has_name) {
-                _ if self.ledger.whole.contains(&*section.name) => {}
-                _ if self.direct.is_some() && super::direct::is_remote_interface(&section.name) => {
-                }
-                ("supervisord" | "include" | "DEFAULT", false) | ("program" | "group", true) => {
-                    self.report_keys(section, kind)
-                }
-                ("eventlistener", true) if self.direct.is_some() => {
-                    self.report_keys(section, "program")
-                }
-                _ => self.report_section(section, kind, has_name),
-            }
-
+            self.report_unconverted(section);
             for (key, entry) in &section.replaced {
                 if !self.ledger.converted.contains(&*entry.location) {
                     self.note(
@@ -183,6 +169,28 @@ impl<'a> Importer<'a> {
                     );
                 }
             }
+        }
+    }
+
+    /// Reports the keys of a section that were not converted, or the whole section if its kind is
+    /// not converted.
+    fn report_unconverted(&mut self, section: &'a Section) {
+        let is_direct = self.direct.is_some();
+        if self.ledger.whole.contains(&*section.name)
+            || (is_direct && super::direct::is_remote_interface(&section.name))
+        {
+            return;
+        }
+        let (kind, name) = match section.name.split_once(':') {
+            Some((kind, name)) => (kind, Some(name)),
+            None => (&*section.name, None),
+        };
+        match (kind, name) {
+            ("supervisord" | "include" | "DEFAULT", None) | ("program" | "group", Some(_)) => {
+                self.report_keys(section, kind)
+            }
+            ("eventlistener", Some(_)) if is_direct => self.report_keys(section, "program"),
+            _ => self.report_section(section, kind, name),
         }
     }
 
@@ -213,15 +221,16 @@ impl<'a> Importer<'a> {
             }
         }
         for (why, keys) in excused {
-            let remark = self.new_remark(&section.location, keys.join(", "), why);
-            self.out.notes.extend(remark);
+            if let Some(remark) = self.new_remark(&section.location, keys.join(", "), why) {
+                self.out.notes.push(remark);
+            }
         }
     }
 
-    fn report_section(&mut self, section: &'a Section, kind: &str, has_name: bool) {
-        match (kind, has_name) {
-            ("eventlistener", true) => self.skip_section(section, listener_advice(section)),
-            ("fcgi-program", true) => self.skip_section(
+    fn report_section(&mut self, section: &'a Section, kind: &str, name: Option<&str>) {
+        match (kind, name) {
+            ("eventlistener", Some(_)) => self.skip_section(section, listener_advice(section)),
+            ("fcgi-program", Some(_)) => self.skip_section(
                 section,
                 "FastCGI programs expect their socket on standard input, but woodward's `listen` passes sockets as file descriptors 3 and up",
             ),
@@ -232,14 +241,14 @@ impl<'a> Importer<'a> {
                 section,
                 "not needed, because woodward has its own control socket; SUPERVISOR_SERVER_URL is not set, and supervisorctl works only if this file is run without an import",
             ),
-            ("supervisorctl", false) | ("ctlplugin", true) => self.note_section(
+            ("supervisorctl", None) | ("ctlplugin", Some(_)) => self.note_section(
                 section,
                 "not needed, because `woodward status`, `start`, `stop` and `logs` find the daemon automatically",
             ),
             _ if section.name == "rpcinterface:supervisor" => {
                 self.note_section(section, "not needed, because woodward serves its API on its control socket");
             }
-            ("rpcinterface", true) => self.skip_section(section, "woodward cannot load plugins of supervisord"),
+            ("rpcinterface", Some(_)) => self.skip_section(section, "woodward cannot load plugins of supervisord"),
             _ => self.note_section(section, "supervisord does not know this section, so it ignores it too"),
         }
     }

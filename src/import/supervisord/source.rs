@@ -34,9 +34,14 @@ impl Source {
                 "host_node_name" => Some(request.host.clone()),
                 name => request.environment.get(name.strip_prefix("ENV_")?).cloned(),
             });
-            let patterns =
-                patterns.map_err(|why| errors.push(format!("{}: {why}", files.location)));
-            for pattern in patterns.unwrap_or_default().split_whitespace() {
+            let patterns = match patterns {
+                Ok(patterns) => patterns,
+                Err(why) => {
+                    errors.push(format!("{}: {why}", files.location));
+                    String::new()
+                }
+            };
+            for pattern in patterns.split_whitespace() {
                 let found = glob_files(&request.directory().join(pattern));
                 if found.is_empty() {
                     source.unmatched.push(pattern.to_owned());

@@ -115,7 +115,10 @@ impl<'a> Importer<'a> {
         names: &Names,
     ) -> Option<String> {
         let entry = self.take(section, key)?;
-        let text = Some(self.expand(entry, names)).filter(|text| is_one_variable(text))?;
+        let text = self.expand(entry, names);
+        if !is_one_variable(&text) {
+            return None;
+        }
         self.note_unset(entry, &text);
         Some(text)
     }
@@ -132,10 +135,10 @@ impl<'a> Importer<'a> {
     ) -> T {
         let Some(entry) = self.take(section, key) else { return default };
         let errors = self.errors.len();
-        let Some(text) = self.expand_now(key, entry, names).filter(|_| self.errors.len() == errors)
-        else {
+        let Some(text) = self.expand_now(key, entry, names) else { return default };
+        if self.errors.len() != errors {
             return default;
-        };
+        }
         read(text.trim()).unwrap_or_else(|| {
             self.error(
                 &entry.location,
@@ -184,7 +187,9 @@ impl<'a> Importer<'a> {
         if let Some(directory) = &self.daemon.directory {
             return format!("{}/{path}", directory.trim_end_matches('/'));
         }
-        if let (Some(_), Ok(directory)) = (&self.direct, std::env::current_dir()) {
+        if self.direct.is_some()
+            && let Ok(directory) = std::env::current_dir()
+        {
             return self.request.path_in_tree(&directory.join(path));
         }
         let directory = self.request.directory();
