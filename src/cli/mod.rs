@@ -165,7 +165,11 @@ pub fn main() -> ExitCode {
     if !matches!(cli.command, CliCommand::Run(_)) {
         woodward_keeper::first::unblock();
     }
-    match cli.command {
+    dispatch(cli.command)
+}
+
+fn dispatch(command: CliCommand) -> ExitCode {
+    match command {
         CliCommand::Run(args) => running::run::run(args),
         CliCommand::Daemon(args) => daemon::run(args),
         CliCommand::Attend(args) => attend::run(args),

@@ -163,7 +163,9 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
                 .is_some_and(|arg| arg.get_action().takes_values())
             {
                 let value = words.next()?;
-                socket = if word == "--socket" { Some(value) } else { socket };
+                if word == "--socket" {
+                    socket = Some(value);
+                }
             }
         } else if let Some(below) = command.find_subcommand(word) {
             command = below;
@@ -204,9 +206,11 @@ fn running_paths(target: Target) -> Vec<String> {
 /// that do.
 fn candidates<'a>(paths: &'a [String], prefix: &str) -> Vec<&'a str> {
     let mut suffixes: BTreeMap<&str, usize> = BTreeMap::new();
-    for path in paths.iter().filter(|_| !prefix.is_empty()) {
-        for (slash, _) in path.match_indices('/') {
-            *suffixes.entry(&path[slash + 1..]).or_default() += 1;
+    if !prefix.is_empty() {
+        for path in paths {
+            for (slash, _) in path.match_indices('/') {
+                *suffixes.entry(&path[slash + 1..]).or_default() += 1;
+            }
         }
     }
     let unique = suffixes.into_iter().filter(|(_, count)| *count == 1).map(|(suffix, _)| suffix);

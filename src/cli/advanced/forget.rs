@@ -10,6 +10,7 @@ use crate::control::offline;
 use crate::control::places::Kept;
 use crate::control::resolve;
 use crate::control::target::{Target, host};
+use crate::record::events::fact::FactLine;
 use crate::runtime::changes::store::revisions_directory;
 use crate::runtime::saved;
 use crate::util::report::{self, Code, Failure};
@@ -82,7 +83,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
             .map(|(tree, _)| tree)
             .partition(|tree| is_named(tree));
 
-        let Some(of_it) = kept.get(asked) else {
+        let Some(stored) = kept.get(asked) else {
             if let Some(first) = remaining.first() {
                 return Err(Failure::usage(format!(
                     "cannot forget {asked}: it shares its history with {first}"
@@ -106,40 +107,8 @@ fn forget(args: &Args) -> Result<(), Failure> {
             });
         };
 
-        let facts = offline::read_events(of_it).unwrap_or_default();
-        let is_running = running.iter().any(|id| id == asked);
-        if !is_running
-            && let Some(other) =
-                running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
-        {
-            let message = format!(
-                "cannot forget {asked}: it shares its history with {other}, which is running"
-            );
-            return Err(
-                Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}"))
-            );
-        }
-
-        if is_running || of_it.run.as_deref().and_then(woodward_keeper::served).is_some() {
-            return Err(Failure::new(
-                Code::Failed,
-                format!("cannot forget {asked}: it is running"),
-            )
-            .hint(format!("woodward shutdown {asked}")));
-        }
-
-        if let Some(run) = &of_it.run
-            && let left @ 1.. = woodward_keeper::noted(run).len()
-        {
-            let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
-            let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
-            let sweep = format!("woodward sweep {asked}{state_flag}");
-            let mut hint = format!("run `{sweep}` to stop {them}");
-            if !crate::os::pacemaker::is_running() {
-                hint += &format!(", or `woodward run FILE` to supervise {them} again");
-            }
-            return Err(Failure::new(Code::Failed, message).hint(hint));
-        }
+        let facts = offline::read_events(stored).unwrap_or_default();
+        check_not_running(asked, stored, &facts, &running, &state_flag)?;
 
         let roots = facts
             .iter()
@@ -161,24 +130,66 @@ fn forget(args: &Args) -> Result<(), Failure> {
         // A tree that also has a history of its own keeps its revisions until that is deleted.
         let trees = others.into_iter().filter(|tree| !kept.contains_key(*tree)).chain([asked]);
         let revisions = trees.filter_map(|tree| Some(revisions_directory(state.as_ref()?, tree)));
-        let own = of_it.history.iter().chain(&of_it.run).cloned();
+        let own = stored.history.iter().chain(&stored.run).cloned();
         directories.push((asked, revisions.chain(own).collect::<Vec<_>>()));
     }
 
     for (asked, directories) in directories.into_iter().chain(shared) {
-        for directory in directories {
-            match std::fs::remove_dir_all(&directory) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    let message =
-                        format!("cannot forget {asked}: {}: {error}", directory.display());
-                    return Err(Failure::new(Code::NotPermitted, message));
-                }
-                _ => {}
-            }
-        }
-        report::print(&format!("deleted the history of {asked}\n"));
+        delete_history(asked, &directories)?;
     }
 
+    Ok(())
+}
+
+/// Deletes the directories of the tree `asked`. Those that do not exist are skipped.
+fn delete_history(asked: &str, directories: &[PathBuf]) -> Result<(), Failure> {
+    for directory in directories {
+        if let Err(error) = std::fs::remove_dir_all(directory)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let message = format!("cannot forget {asked}: {}: {error}", directory.display());
+            return Err(Failure::new(Code::NotPermitted, message));
+        }
+    }
+    report::print(&format!("deleted the history of {asked}\n"));
+    Ok(())
+}
+
+/// Fails if the tree `asked` is running, shares its history with a running tree, or still has
+/// processes. `facts` are the events of its history.
+fn check_not_running(
+    asked: &str,
+    stored: &Kept,
+    facts: &[FactLine],
+    running: &[String],
+    state_flag: &str,
+) -> Result<(), Failure> {
+    let is_running = running.iter().any(|id| id == asked);
+    if !is_running
+        && let Some(other) = running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
+    {
+        let message =
+            format!("cannot forget {asked}: it shares its history with {other}, which is running");
+        return Err(Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}")));
+    }
+
+    if is_running || stored.run.as_deref().and_then(woodward_keeper::served).is_some() {
+        return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
+            .hint(format!("woodward shutdown {asked}")));
+    }
+
+    if let Some(run) = &stored.run
+        && let left @ 1.. = woodward_keeper::noted(run).len()
+    {
+        let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
+        let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
+        let sweep = format!("woodward sweep {asked}{state_flag}");
+        let mut hint = format!("run `{sweep}` to stop {them}");
+        if !crate::os::pacemaker::is_running() {
+            hint += &format!(", or `woodward run FILE` to supervise {them} again");
+        }
+        return Err(Failure::new(Code::Failed, message).hint(hint));
+    }
     Ok(())
 }
 

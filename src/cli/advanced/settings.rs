@@ -74,7 +74,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
         report::print_stderr(format_args!("warning: {doubt}"));
     }
 
-    let sheets = match args.target.client() {
+    let daemons = match args.target.client() {
         Ok(client) => {
             warn_if_silent(&client, NO_RESPONSE_NOTE);
             query_each(client.endpoints(), NO_RESPONSE_NOTE, |endpoint| {
@@ -89,12 +89,12 @@ fn print(args: &Args) -> Result<Code, Failure> {
 
     if args.json {
         let text =
-            serde_json::to_string_pretty(&sheets).map_err(|error| invalid_response(&error))?;
+            serde_json::to_string_pretty(&daemons).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(code);
     }
 
-    let texts: Vec<String> = sheets.iter().map(format_settings).collect();
+    let texts: Vec<String> = daemons.iter().map(format_settings).collect();
     report::print(&texts.join("\n"));
     Ok(code)
 }

@@ -99,7 +99,10 @@ fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure
 /// exist.
 fn known_tree(args: &Args) -> Option<String> {
     let [name] = &args.trees.files[..] else { return None };
-    let id = name.to_str().filter(|_| !name.exists())?;
+    let id = name.to_str()?;
+    if name.exists() {
+        return None;
+    }
     host().kept(args.state.as_deref()).contains_key(id).then(|| id.to_owned())
 }
 

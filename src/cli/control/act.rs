@@ -114,7 +114,9 @@ fn locate_here<'c>(
         format!("cannot {} {path} on this node", request.command)
     })?;
     if request.command == "stop" && !request.selection.all {
-        found.iter().try_for_each(|(endpoint, path)| check_group_stop(client, endpoint, path))?;
+        for (endpoint, path) in &found {
+            check_group_stop(client, endpoint, path)?;
+        }
     }
 
     Ok(in_optional_order(client, request.command, found))
@@ -141,7 +143,9 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
                 report::print(&format!("{}\n", serde_json::json!(outcome)));
             }
             failure.report();
-            worst = if worst == Code::Done { failure.code } else { worst };
+            if worst == Code::Done {
+                worst = failure.code;
+            }
             continue;
         }
 
@@ -153,7 +157,9 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             _ => Vec::new(),
         };
         let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
-        restarted.extend(goes_along.iter().filter(|_| request.command == "restart").cloned());
+        if request.command == "restart" {
+            restarted.extend(goes_along.iter().cloned());
+        }
 
         let rows = client.status(endpoint, ChildPath::new(&path).tree())?.rows;
         let mut dropped = match request.command {
@@ -318,8 +324,9 @@ pub(in crate::cli) fn send_all(
                     .locate(path)
                     .is_ok_and(|(it, found)| it.socket == endpoint.socket && found == path)
             };
-            unapplied_changes_hint(forecasts, &path, &is_known)
-                .inspect(|hint| report::print(&format!("hint: {hint}\n")));
+            if let Some(hint) = unapplied_changes_hint(forecasts, &path, &is_known) {
+                report::print(&format!("hint: {hint}\n"));
+            }
         }
 
         if ended.is_ok()
@@ -342,7 +349,9 @@ pub(in crate::cli) fn send_all(
             }
             Err(failure) => {
                 failure.report();
-                worst = if worst == Code::Done { failure.code } else { worst };
+                if worst == Code::Done {
+                    worst = failure.code;
+                }
             }
         }
     }
@@ -352,14 +361,7 @@ pub(in crate::cli) fn send_all(
     }
 
     if !unsaved_stops.is_empty() {
-        let paths = if unsaved_stops.len() > MAX_NAMED {
-            "PATH".to_owned()
-        } else {
-            shell_quote(&unsaved_stops)
-        };
-        report::print(&format!(
-            "hint: a reboot ends this stop; to keep it, run woodward stop --save {paths}\n"
-        ));
+        suggest_saving(&unsaved_stops);
     }
 
     let is_open_ended = request.query.iter().all(|(name, _)| name != "for");
@@ -367,7 +369,18 @@ pub(in crate::cli) fn send_all(
         report::print("hint: the hold lasts until woodward release, or until a reboot\n");
     }
 
-    skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
+    match skipped {
+        Some(failure) if !succeeded && worst == Code::Done => Err(failure),
+        _ => Ok(worst),
+    }
+}
+
+/// Prints the command that keeps these children stopped after a reboot.
+fn suggest_saving(stopped: &[String]) {
+    let paths = if stopped.len() > MAX_NAMED { "PATH".to_owned() } else { shell_quote(stopped) };
+    report::print(&format!(
+        "hint: a reboot ends this stop; to keep it, run woodward stop --save {paths}\n"
+    ));
 }
 
 /// Reports the replicas that were not restarted because another one had failed.

@@ -86,12 +86,15 @@ impl Selection {
                 found.push(located.map_err(|problem| {
                     let is_missing =
                         problem.code == Code::Usage.number() && problem.paths.is_empty();
-                    let problem = match command.filter(|_| is_missing && asked == "all") {
-                        Some("signal") => {
+                    let means_all = is_missing && asked == "all";
+                    let problem = match command {
+                        Some("signal") if means_all => {
                             problem.hint("use a pattern: woodward signal 'web*' SIGNAL")
                         }
-                        Some(command) => problem.hint(format!("woodward {command} --all")),
-                        None => suggest_replicas(client, asked, problem),
+                        Some(command) if means_all => {
+                            problem.hint(format!("woodward {command} --all"))
+                        }
+                        _ => suggest_replicas(client, asked, problem),
                     };
                     let failure = explain_not_found(client, asked, problem);
                     if is_missing {

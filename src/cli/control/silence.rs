@@ -48,7 +48,9 @@ pub fn run(args: &Args) -> ExitCode {
 fn change_all(args: &Args) -> Result<Code, Failure> {
     let client = args.target.client()?;
     let Some(asked) = &args.path else {
-        client.endpoints().iter().try_for_each(|endpoint| change(args, &client, endpoint, ""))?;
+        for endpoint in client.endpoints() {
+            change(args, &client, endpoint, "")?;
+        }
         return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone().into()));
     };
 

@@ -12,7 +12,7 @@ use crate::util::report::{Code, Failure, end, print};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    verb: PacemakerCommand,
+    command: PacemakerCommand,
 }
 
 #[derive(clap::Subcommand)]
@@ -44,7 +44,7 @@ struct Generate {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    end(match args.verb {
+    end(match args.command {
         PacemakerCommand::Generate(args) => generate(args),
     })
 }

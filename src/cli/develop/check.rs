@@ -133,8 +133,8 @@ fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
     if let Some(warning) = capacity::warning(plans) {
         found.push((Severity::Warning, warning.trim_start_matches("warning: ").to_owned()));
     }
-    for (n, plan) in plans.iter().enumerate().filter(|_| run_together) {
-        if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
+    for (n, plan) in plans.iter().enumerate() {
+        if run_together && plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
             found.push((Severity::Error, format!("two trees are called {}", plan.tree.id)));
         }
     }
@@ -319,7 +319,10 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
     let accounts = failing::accounts(&plan.tree);
     let services = plan.workers.len();
     let ends = |path: &String| failing::outcome(&plan.tree, std::slice::from_ref(path))?.tree_ended;
-    let mut examined = accounts.iter().take(MAX_EXAMINED).filter(|_| services > 1);
+    if services <= 1 {
+        return None;
+    }
+    let mut examined = accounts.iter().take(MAX_EXAMINED);
     let (paths, after) = examined.find_map(|(_, paths)| Some((paths, ends(&paths[0])?)))?;
 
     // The note speaks of all services only if the crash loop of each has been played.

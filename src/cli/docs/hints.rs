@@ -186,7 +186,10 @@ pub(in crate::cli) fn for_missing_path(command: &str) -> Option<String> {
 pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> Failure {
     let [name] = paths else { return failure };
     let file = Path::new(name);
-    let Some(extension) = file.extension().filter(|_| file.is_file()) else { return failure };
+    let Some(extension) = file.extension() else { return failure };
+    if !file.is_file() {
+        return failure;
+    }
 
     let name = shlex::try_quote(name).unwrap_or_default();
     match failure.code {

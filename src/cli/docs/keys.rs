@@ -136,19 +136,23 @@ pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
 fn page(entry: &Entry) -> String {
     let Entry { name, key, sections } = entry;
     let is_of_service = sections.contains(&SECTIONS[0].0);
-    let apply =
-        keys::find_of_service(name).filter(|_| is_of_service).map(|found| found.meaning.apply);
+    let apply = match keys::find_of_service(name) {
+        Some(found) if is_of_service => describe_apply(found.meaning.apply),
+        _ => "",
+    };
 
     let mut page = heading(name, key.about);
     page += &row("Where", &sections.join(", "));
     page += &row("Value", &describe_value(key.kind));
     page += &row("Default", key.default);
-    page += &row("Apply", apply.map_or("", describe_apply));
+    page += &row("Apply", apply);
 
     let list = |keys: Keys| {
         let mut names: Vec<&str> = Vec::new();
         for name in keys::names(keys) {
-            names.extend((!names.contains(&name)).then_some(name));
+            if !names.contains(&name) {
+                names.push(name);
+            }
         }
         names.join(", ")
     };

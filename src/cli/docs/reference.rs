@@ -92,7 +92,11 @@ impl Shared {
         for (name, _) in &options {
             let variants = options.iter().filter(|(other, _)| other == name).map(|(_, row)| row);
             let usual = variants.max_by_key(|row| uses(row)).filter(|row| uses(row) >= MIN_SHARING);
-            rows.extend(usual.filter(|row| !rows.contains(*row)).cloned());
+            if let Some(row) = usual
+                && !rows.contains(row)
+            {
+                rows.push(row.clone());
+            }
         }
         Shared { link: format!("[{title}](#{anchor})"), rows }
     }
@@ -185,9 +189,11 @@ fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
 
 /// Returns the table row of an option or a positional argument.
 fn argument(arg: &Arg) -> String {
-    let short =
-        arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
-    let name = format!("{}{arg}", short.unwrap_or_default()).replace('|', "\\|");
+    let short = match arg.get_short() {
+        Some(short) if arg.get_long().is_some() => format!("-{short}, "),
+        _ => String::new(),
+    };
+    let name = format!("{short}{arg}").replace('|', "\\|");
     let mut about =
         arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     if arg.get_action().takes_values() {
@@ -197,8 +203,8 @@ fn argument(arg: &Arg) -> String {
         if !values.is_empty() && !arg.is_hide_possible_values_set() {
             about += &format!(" [possible values: {}]", values.join(", "));
         }
-        if let Some(default) =
-            arg.get_default_values().first().filter(|_| !arg.is_hide_default_value_set())
+        if let Some(default) = arg.get_default_values().first()
+            && !arg.is_hide_default_value_set()
         {
             about += &format!(" [default: {}]", default.to_string_lossy());
         }

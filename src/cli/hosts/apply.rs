@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::change::{Change, Step};
-use super::rollout::{self, Planned};
+use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed};
 use super::{groups, identity, providers, revisions, rollback};
 use crate::control::hosts::bundle::Bundle;
@@ -16,8 +16,10 @@ use crate::util::sort::StableSort;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let is_undo = site.invocation.has("undo");
-    let source = site.invocation.arguments.first().filter(|_| !is_undo).map(Path::new);
-    if let Some((source, Err(error))) = source.map(|source| (source, source.metadata())) {
+    let source = if is_undo { None } else { site.invocation.arguments.first().map(Path::new) };
+    if let Some(source) = source
+        && let Err(error) = source.metadata()
+    {
         let why = crate::tree::describe_io_error(&error);
         return Err(Failure::new(Code::Config, format!("cannot read {}: {why}", source.display()))
             .hint("with -H, FILE is a file or a directory on this machine"));
@@ -52,7 +54,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let hosts = rollout::preview(site, &hosts, &planned).await;
 
     let mut change = Change::new(site, &hosts);
-    if let Some(source) = source.filter(|_| planned.is_empty() && !change.has_problem()) {
+    if let Some(source) = source
+        && planned.is_empty()
+        && !change.has_problem()
+    {
         return Err(Failure::usage(format!(
             "cannot apply {}: it has no file for any of the hosts",
             source.display()
@@ -73,8 +78,9 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     for one in &mut planned {
         let has_revisions =
             hosts[one.host].survey().is_some_and(|survey| survey.revisions.is_some());
-        if let (Some(id), true, Request::Run(command) | Request::Apply(_, command)) =
-            (&id, has_revisions, &mut one.step.request)
+        if let Some(id) = &id
+            && has_revisions
+            && let Request::Run(command) | Request::Apply(_, command) = &mut one.step.request
         {
             command.args.insert(1, format!("--rollout={id}"));
         }
@@ -99,7 +105,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
 
     let rolls_back = site.invocation.has("rollback") && !site.keep_going && change.has_problem();
-    if let Some(id) = id.filter(|_| rolls_back && outcome.is_ok()) {
+    if let Some(id) = id
+        && rolls_back
+        && outcome.is_ok()
+    {
         let query = Query { with_rows: true, with_revisions: true, ..site.query(&[]) };
         let now = site.survey_again(&hosts, |_| query.clone()).await;
         // A lost connection or a later deploy says nothing against the release.
@@ -128,7 +137,7 @@ fn steps(
     number: usize,
     host: &str,
     survey: &Survey,
-) -> Result<Vec<Planned>, Failure> {
+) -> Result<Vec<PlannedStep>, Failure> {
     let invocation = site.invocation.clone().keeping(|option| option != "rollout");
     let vars: Vec<(String, String)> =
         invocation.values("var").filter_map(|text| variable(text).ok()).collect();
@@ -143,19 +152,19 @@ fn steps(
         words.extend(tree.clone());
 
         let command = site.command(invocation.words(arguments));
-        let request = match removed.filter(|_| survey.revisions.is_some()) {
-            Some(tree) => Request::Revert(
+        let request = match removed {
+            Some(tree) if survey.revisions.is_some() => Request::Revert(
                 Revert { tree: tree.to_owned(), to: None, socket: site.query(&[]).socket },
                 command,
             ),
-            None => Request::Run(command),
+            _ => Request::Run(command),
         };
 
         let preview = (words.len() == 1).then_some(Preview::Reread(vars));
         let check =
             Request::Run(site.command(invocation.clone().with("dry-run", None).words(arguments)));
         let step = Step { description: words.join(" "), request };
-        return Ok(vec![Planned { host: number, tree, preview, check, step }]);
+        return Ok(vec![PlannedStep { host: number, tree, preview, check, step }]);
     };
 
     let mut bundles = Vec::new();
@@ -171,7 +180,7 @@ fn steps(
     let command = site.command(invocation.keeping(|option| option != "socket").words(&[]));
     let step = |(file, bundle): &(PathBuf, Bundle)| {
         let request = Request::Apply(bundle.clone(), command.clone());
-        Planned {
+        PlannedStep {
             host: number,
             tree: bundle.id.clone(),
             preview: Some(Preview::Files(bundle.without_named_contents())),

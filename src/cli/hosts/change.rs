@@ -178,7 +178,9 @@ impl<'a> Change<'a> {
                     && (first_failure.is_none() || keep_going)
                     && let Some((number, steps)) = waiting.next()
                 {
-                    if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
+                    if let Ok((link, _)) = &self.hosts[number].answer
+                        && !failed[number]
+                    {
                         let name = self.hosts[number].name.clone();
                         let selection = self.site.selection.clone();
                         let work = perform(name, link.clone(), steps, self.site.json, selection);
@@ -315,7 +317,9 @@ impl<'a> Change<'a> {
             text.extend(lines.map(|line| format!("    {line}\n")));
         }
 
-        text.extend(hints.first().map(|hint| format!("hint: {hint}\n")));
+        if let Some(hint) = hints.first() {
+            text += &format!("hint: {hint}\n");
+        }
         print(&text);
         exit_code(self.progress.iter().filter_map(|progress| progress.problem.as_ref()))
     }

@@ -31,9 +31,11 @@ impl EmptyHost {
         if socket.is_some() || Target::any().socket().is_some() {
             return None;
         }
-        Client::find(None, &target::host())
-            .err()
-            .filter(|problem| problem.code == Code::NoDaemon.number())?;
+        let has_no_daemon = Client::find(None, &target::host())
+            .is_err_and(|problem| problem.code == Code::NoDaemon.number());
+        if !has_no_daemon {
+            return None;
+        }
 
         let scope = if nix::unistd::geteuid().is_root() { Scope::System } else { Scope::User };
         let unit = Manager::new(scope, None)

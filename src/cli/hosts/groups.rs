@@ -130,11 +130,10 @@ async fn warn_if_worse(site: &Site, before: &[Surveyed]) {
         let warnings: BTreeMap<&String, String> = warnings.collect_map();
 
         if warnings.is_empty() || Instant::now() >= end {
-            return warnings
-                .values()
-                .flat_map(|text| text.lines())
-                .map(printable)
-                .for_each(print_stderr);
+            for line in warnings.values().flat_map(|text| text.lines()) {
+                print_stderr(printable(line));
+            }
+            return;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -178,10 +177,13 @@ async fn judge(
     }
 
     // The apply has judged the services of a group that has stayed on its node.
+    if group.owner == earlier.owner {
+        return Ok(());
+    }
     let runs_it = |host: &&Surveyed| {
         host.survey().is_some_and(|it| it.groups.iter().filter(is_same).any(|own| it.owns(own)))
     };
-    let Some(owner) = now.iter().find(runs_it).filter(|_| group.owner != earlier.owner) else {
+    let Some(owner) = now.iter().find(runs_it) else {
         return Ok(());
     };
     let Ok((link, _)) = &owner.answer else { return Ok(()) };
@@ -193,9 +195,12 @@ async fn judge(
         () = next_move(site, now) => return unmet(Code::TryAgain, &format!("{name} is changing its node")),
     };
 
-    problem.map_or(Ok(()), |problem| {
-        unmet(Code::Failed, &format!("{name} has moved to {}: {}", owner.name, problem.error))
-    })
+    match problem {
+        Some(problem) => {
+            unmet(Code::Failed, &format!("{name} has moved to {}: {}", owner.name, problem.error))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Returns a group as the survey `own` shows it, or else as another survey does. A host whose

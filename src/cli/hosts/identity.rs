@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::release::current;
-use super::rollout::{self, Planned};
+use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed, surveys};
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Preview, Revision, Survey};
@@ -38,7 +38,7 @@ pub(super) fn identify(
     site: &Site,
     hosts: &[Surveyed],
     files: Option<&Path>,
-    planned: &[Planned],
+    planned: &[PlannedStep],
 ) -> String {
     let source = match files {
         Some(files) => describe_files(site, files, planned).map(|lines| hash(site, lines)),
@@ -106,7 +106,7 @@ fn hash(site: &Site, mut lines: Vec<String>) -> String {
 
 /// Returns a line for a tree file, or for each one in a directory, including those of hosts that
 /// are not selected. Returns `None` if a host gets further files because of its name.
-fn describe_files(site: &Site, source: &Path, planned: &[Planned]) -> Option<Vec<String>> {
+fn describe_files(site: &Site, source: &Path, planned: &[PlannedStep]) -> Option<Vec<String>> {
     let vars: Vec<_> =
         site.invocation.values("var").filter_map(|text| variable(text).ok()).collect();
     let mut hosts_by_contents: BTreeMap<u64, Vec<String>> = BTreeMap::new();

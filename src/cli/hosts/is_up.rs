@@ -214,7 +214,9 @@ impl Remote {
         let (text, mut problem) = running.finish().await;
 
         let missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
-        if let Some(problem) = problem.as_mut().filter(|_| !missing.is_empty()) {
+        if let Some(problem) = &mut problem
+            && !missing.is_empty()
+        {
             problem.error = not_up(&missing).error;
         }
 

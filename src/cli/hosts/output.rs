@@ -199,12 +199,9 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     let mut next = BinaryHeap::new();
     let mut last = VecDeque::new();
     for (number, (_, running)) in sources.iter_mut().enumerate() {
-        next.extend(
-            running
-                .line()
-                .await
-                .map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
-        );
+        if let Some(line) = running.line().await {
+            next.push(Reverse((timestamp(&line, ahead[number]), number, line)));
+        }
     }
 
     while let Some(Reverse((_, number, line))) = next.pop() {
@@ -215,13 +212,10 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
                 last.drain(..last.len().saturating_sub(limit));
             }
         }
-        next.extend(
-            sources[number]
-                .1
-                .line()
-                .await
-                .map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
-        );
+        let (_, running) = &mut sources[number];
+        if let Some(line) = running.line().await {
+            next.push(Reverse((timestamp(&line, ahead[number]), number, line)));
+        }
     }
 
     for (number, line) in &last {

@@ -143,7 +143,10 @@ fn paths_to_silence(asked: &str, survey: &Survey, running: &[(usize, &Survey)]) 
 
     let mut paths: Vec<String> = found.filter(is_in_own_group).chain(survey.paths()).collect();
     if paths.is_empty() {
-        paths.extend(Some(asked.trim_matches('/').to_owned()).filter(is_in_own_group));
+        let asked = asked.trim_matches('/').to_owned();
+        if is_in_own_group(&asked) {
+            paths.push(asked);
+        }
     }
     paths.stable_sort();
     paths.dedup();
@@ -171,12 +174,16 @@ fn why_idle(survey: &Survey, has_paths: bool) -> String {
 
 fn step(site: &Site, invocation: &Invocation, arguments: &[String]) -> Step {
     let mut words = vec![invocation.command.clone()];
-    words.extend(invocation.has("all").then(|| "--all".to_owned()));
-    words.extend(invocation.has("end").then(|| "--end".to_owned()));
+    if invocation.has("all") {
+        words.push("--all".to_owned());
+    }
+    if invocation.has("end") {
+        words.push("--end".to_owned());
+    }
     words.extend(arguments.iter().take(MAX_NAMED).cloned());
-    words.extend(
-        (arguments.len() > MAX_NAMED).then(|| format!("and {} more", arguments.len() - MAX_NAMED)),
-    );
+    if arguments.len() > MAX_NAMED {
+        words.push(format!("and {} more", arguments.len() - MAX_NAMED));
+    }
     Step {
         description: words.join(" "),
         request: Request::Run(site.command(invocation.words(arguments))),
@@ -296,7 +303,9 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
             Some((path, down.find(|row| !row["provider"].as_str().is_some_and(is_restarted))?))
         });
 
-        if let Some((path, row)) = blocked.filter(|_| !site.invocation.has("no-wait")) {
+        if let Some((path, row)) = blocked
+            && !site.invocation.has("no-wait")
+        {
             let external = row["path"].as_str().unwrap_or_default();
             let error = format!(
                 "cannot restart {path}: it could not start again, because {external} is not ready"
@@ -330,7 +339,11 @@ fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
             for id in rows[row]["after"].as_array().into_iter().flatten().filter_map(Value::as_str)
             {
                 let sibling = index(&format!("{}/{id}", above.unwrap_or_default()));
-                needed.extend(sibling.filter(|sibling| !needed.contains(sibling)));
+                if let Some(sibling) = sibling
+                    && !needed.contains(&sibling)
+                {
+                    needed.push(sibling);
+                }
             }
             next += 1;
         }
@@ -365,8 +378,9 @@ fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>)
         let level = own().map(|tree| levels.of(&Unit::of(number, survey, tree))).min().unwrap_or(0);
         let is_standby = survey.groups.iter().all(|group| !survey.owns(group));
         // In failsafe mode the owner goes first, because it needs its standbys to stop in order.
-        let goes_first = is_standby
-            != survey.groups.iter().any(|group| group.is_in_failsafe_mode && group.is_cut_off);
+        let is_failsafe =
+            survey.groups.iter().any(|group| group.is_in_failsafe_mode && group.is_cut_off);
+        let goes_first = if is_failsafe { !is_standby } else { is_standby };
         change.add(
             usize::MAX - 2 * level - usize::from(goes_first),
             number,

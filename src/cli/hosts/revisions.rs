@@ -54,19 +54,21 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
 /// may run on one of them.
 pub(super) async fn survey(site: &Site) -> Result<Vec<Surveyed>, Failure> {
     let hosts = site.survey(&Query { with_revisions: true, ..site.query(&[]) }).await?;
-    match tree(site).filter(|_| hosts.iter().all(|host| lacks_tree(site, host))) {
-        Some(tree) => {
-            Err(Failure::usage(format!("cannot find {tree}: none of the hosts runs this tree")))
-        }
-        None => Ok(hosts),
+    if let Some(tree) = tree(site)
+        && hosts.iter().all(|host| lacks_tree(site, host))
+    {
+        return Err(Failure::usage(format!(
+            "cannot find {tree}: none of the hosts runs this tree"
+        )));
     }
+    Ok(hosts)
 }
 
 /// Returns the tree that the command names.
 pub(super) fn tree(site: &Site) -> Option<&String> {
     let names_tree = matches!(site.invocation.command.as_str(), "revisions" | "rollback")
         || site.invocation.has("undo");
-    site.invocation.arguments.first().filter(|_| names_tree)
+    if names_tree { site.invocation.arguments.first() } else { None }
 }
 
 /// Returns whether the command names a tree that the host is known not to have.

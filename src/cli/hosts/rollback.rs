@@ -5,8 +5,8 @@ use nix::sys::signal::Signal;
 
 use super::change::{Change, Step, print};
 use super::invocation::Invocation;
-use super::release::{Release, RollbackAction, current, way_back};
-use super::rollout::{self, Planned};
+use super::release::{Release, RollbackAction, current, rollback_target};
+use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed, surveys};
 use super::{drift, revisions};
 use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
@@ -14,22 +14,24 @@ use crate::control::message::ApiError;
 use crate::record::format::printable;
 use crate::util::report::{Code, Failure};
 
-/// A way for each tree, with the index of its host.
-type Ways = Vec<(usize, String, RollbackAction)>;
+/// The action for each tree, with the index of its host.
+type Actions = Vec<(usize, String, RollbackAction)>;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     of_surveyed(site, &revisions::survey(site).await?).await
 }
 
 pub(super) async fn of_surveyed(site: &Site, hosts: &[Surveyed]) -> Result<Code, Failure> {
-    let (ways, id) = choose(site, hosts)?;
-    let planned = steps(site, &ways, id, None);
+    let (actions, id) = choose(site, hosts)?;
+    let planned = steps(site, &actions, id, None);
     let hosts = rollout::preview(site, hosts, &planned).await;
-    let change = prepare(site, &hosts, ways, planned).await;
+    let change = prepare(site, &hosts, actions, planned).await;
     if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
         return Ok(change.finish(rollout::CHECK_FAILED));
     }
-    if let Some(id) = id.filter(|_| !site.json) {
+    if let Some(id) = id
+        && !site.json
+    {
         print(&format!("undoing the rollout {}\n", printable(id)));
     }
     let code = change.run(site.parallel.unwrap_or(1)).await;
@@ -51,11 +53,11 @@ pub(super) async fn after_failure(
     failed: &mut Change<'_>,
 ) -> Result<(), Signal> {
     let release = Release::by_source(&rollout::all_ledgers(site, hosts), id);
-    let ways = each_tree(site, hosts, |ledger| release.undo(ledger));
-    let planned = steps(site, &ways, Some(id), Some("rollback of a failed rollout"));
+    let actions = each_tree(site, hosts, |ledger| release.undo(ledger));
+    let planned = steps(site, &actions, Some(id), Some("rollback of a failed rollout"));
     let has_steps = !planned.is_empty();
     let hosts = rollout::preview(site, hosts, &planned).await;
-    let mut change = prepare(site, &hosts, ways, planned).await;
+    let mut change = prepare(site, &hosts, actions, planned).await;
     let mut outcome = Ok(());
     if has_steps {
         if !site.json {
@@ -70,19 +72,21 @@ pub(super) async fn after_failure(
 fn each_tree(
     site: &Site,
     hosts: &[Surveyed],
-    way: impl Fn(&[Revision]) -> Option<RollbackAction>,
-) -> Ways {
-    let mut ways = Vec::new();
+    decide: impl Fn(&[Revision]) -> Option<RollbackAction>,
+) -> Actions {
+    let mut actions = Vec::new();
     for (number, host) in hosts.iter().enumerate() {
         for ledger in host.survey().into_iter().flat_map(|survey| rollout::ledgers(site, survey)) {
-            ways.extend(way(ledger).map(|way| (number, ledger[0].tree.clone(), way)));
+            if let Some(action) = decide(ledger) {
+                actions.push((number, ledger[0].tree.clone(), action));
+            }
         }
     }
-    ways
+    actions
 }
 
-/// Returns the way of each tree, and the rollout that this undoes.
-fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h str>), Failure> {
+/// Returns the action for each tree, and the rollout that this undoes.
+fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Actions, Option<&'h str>), Failure> {
     let hint = format!(
         "compare the hosts with woodward revisions -H {}, and name a revision with --digest",
         site.selection
@@ -94,25 +98,28 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
             let found = ledger.iter().find(|one| one.digest == *digest && one.took_effect());
             current(ledger).and(found).map(|found| RollbackAction::Back(Some(found.number)))
         };
-        let mut ways = each_tree(site, hosts, find);
+        let mut actions = each_tree(site, hosts, find);
         for (number, host) in hosts.iter().enumerate() {
-            if !revisions::lacks_tree(site, host) && ways.iter().all(|(other, ..)| *other != number)
+            if !revisions::lacks_tree(site, host)
+                && actions.iter().all(|(other, ..)| *other != number)
             {
                 let error = format!(
                     "cannot roll back: no revision with the digest {digest} has run on this host"
                 );
-                ways.push((
+                actions.push((
                     number,
                     String::new(),
                     RollbackAction::Refused(ApiError::with_code(Code::Usage, error)),
                 ));
             }
         }
-        return Ok((ways, None));
+        return Ok((actions, None));
     }
 
     let to = site.invocation.values("to").next();
-    if let Some(id) = rollout::last(site, hosts).filter(|_| to.is_none()) {
+    if let Some(id) = rollout::last(site, hosts)
+        && to.is_none()
+    {
         let release = Release::by_content(&rollout::all_ledgers(site, hosts), id);
         return Ok((each_tree(site, hosts, |ledger| release.undo(ledger)), Some(id)));
     }
@@ -149,8 +156,10 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
 
     // The hosts were changed one by one, so each goes back by itself, unless that would make them
     // differ.
-    let moves: Vec<_> =
-        running().flatten().filter_map(|ledger| current(ledger).zip(way_back(ledger))).collect();
+    let moves: Vec<_> = running()
+        .flatten()
+        .filter_map(|ledger| current(ledger).zip(rollback_target(ledger)))
+        .collect();
     for (from, to) in &moves {
         let diverges = |(other_from, other_to): &(&Revision, &Revision)| {
             [&from.digest, &to.digest].contains(&&other_from.digest) && other_to.digest != to.digest
@@ -164,16 +173,24 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         }
     }
 
-    let way = |ledger: &[Revision]| {
+    let action = |ledger: &[Revision]| {
         let error =
             format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
         let refused = RollbackAction::Refused(ApiError::with_code(Code::Usage, error));
-        Some(way_back(ledger).map_or(refused, |target| RollbackAction::Back(Some(target.number))))
+        Some(
+            rollback_target(ledger)
+                .map_or(refused, |target| RollbackAction::Back(Some(target.number))),
+        )
     };
-    Ok((each_tree(site, hosts, way), None))
+    Ok((each_tree(site, hosts, action), None))
 }
 
-fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> Vec<Planned> {
+fn steps(
+    site: &Site,
+    actions: &Actions,
+    id: Option<&str>,
+    message: Option<&str>,
+) -> Vec<PlannedStep> {
     let mut shared: Invocation = site.invocation.clone().keeping(|option| {
         matches!(option, "socket" | "message" | "no-wait" | "now" | "timeout" | "json")
     });
@@ -182,8 +199,8 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
     }
 
     let mut planned = Vec::new();
-    for (host, tree, way) in ways {
-        let RollbackAction::Back(to) = *way else { continue };
+    for (host, tree, action) in actions {
+        let RollbackAction::Back(to) = *action else { continue };
         let mut invocation = shared.clone();
         let mut arguments = Vec::new();
         let description = match to {
@@ -211,7 +228,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
 
         let revert = Revert { tree: tree.clone(), to, socket: site.query(&[]).socket };
         let request = Request::Revert(revert.clone(), site.command(invocation.words(&arguments)));
-        planned.push(Planned {
+        planned.push(PlannedStep {
             host: *host,
             tree: Some(tree.clone()),
             preview: Some(Preview::Revision(revert)),
@@ -227,8 +244,8 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
 async fn prepare<'a>(
     site: &'a Site,
     hosts: &'a [Surveyed],
-    ways: Ways,
-    mut planned: Vec<Planned>,
+    actions: Actions,
+    mut planned: Vec<PlannedStep>,
 ) -> Change<'a> {
     let mut change = Change::new(site, hosts);
     for (number, host) in hosts.iter().enumerate() {
@@ -251,8 +268,8 @@ async fn prepare<'a>(
         }
     }
 
-    for (number, _, way) in ways {
-        match way {
+    for (number, _, action) in actions {
+        match action {
             RollbackAction::Back(_) => {}
             RollbackAction::Stay(why) => change.skip(number, why),
             RollbackAction::Refused(problem) => change.fail(number, problem),

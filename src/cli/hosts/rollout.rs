@@ -19,7 +19,7 @@ pub(super) const CHECK_FAILED: &str =
     "nothing was changed, because the check did not pass on every host";
 
 /// A step that has not been checked yet.
-pub(super) struct Planned {
+pub(super) struct PlannedStep {
     /// The index of the host.
     pub host: usize,
     /// The tree that changes, or `None` for all trees of the host.
@@ -58,7 +58,11 @@ pub(super) fn last<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
 }
 
 /// Surveys the hosts again, with their status and the trees that the steps would give them.
-pub(super) async fn preview(site: &Site, hosts: &[Surveyed], planned: &[Planned]) -> Vec<Surveyed> {
+pub(super) async fn preview(
+    site: &Site,
+    hosts: &[Surveyed],
+    planned: &[PlannedStep],
+) -> Vec<Surveyed> {
     let query = |number: usize| {
         let previews =
             planned.iter().filter(|one| one.host == number).filter_map(|one| one.preview.clone());
@@ -76,7 +80,7 @@ pub(super) async fn preview(site: &Site, hosts: &[Surveyed], planned: &[Planned]
 pub(super) async fn schedule(
     site: &Site,
     hosts: &[Surveyed],
-    planned: Vec<Planned>,
+    planned: Vec<PlannedStep>,
     change: &mut Change<'_>,
     is_reversed: bool,
     prints_checks: bool,
@@ -118,7 +122,7 @@ pub(super) async fn schedule(
         .enumerate()
         .filter_map(|(number, host)| Some((number, host.survey()?)))
         .collect();
-    let planned: Vec<Planned> =
+    let planned: Vec<PlannedStep> =
         planned.into_iter().filter(|one| passed.contains(&one.host)).collect();
     let targets: Vec<Target<'_>> = planned
         .iter()

@@ -137,12 +137,35 @@ impl Site {
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
 
+        let owners = self.unselected_owners(&hosts, query)?;
+
+        let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
+        hosts.extend(
+            added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()),
+        );
+        if !self.is_query() {
+            self.prefer_providers(&mut hosts, &query.paths);
+        }
+        if hosts.iter().all(|host| host.problem().is_none()) {
+            self.check_paths_found(&hosts, query)?;
+        }
+        Ok(hosts)
+    }
+
+    /// Returns whether the command asks all hosts at once, instead of changing them one by one.
+    fn is_query(&self) -> bool {
+        super::QUERIES.contains(&self.invocation.command.as_str())
+    }
+
+    /// Returns the nodes that are not among `hosts`, but run a failover group that may have one of
+    /// the paths. Fails if such a path is known to be on an excluded host.
+    fn unselected_owners(&self, hosts: &[Surveyed], query: &Query) -> Result<Vec<String>, Failure> {
         let mut owners = Vec::new();
-        let is_query = super::QUERIES.contains(&self.invocation.command.as_str());
+        let is_query = self.is_query();
         for number in 0..query.paths.len() {
-            let is_found = surveys(&hosts)
+            let is_found = surveys(hosts)
                 .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
-            for survey in surveys(&hosts) {
+            for survey in surveys(hosts) {
                 let elsewhere = survey.matches.get(number).map_or(&[][..], |one| &one.elsewhere);
                 // A standby node may not know the paths in a group, so an unknown path is looked
                 // for on every owner.
@@ -157,7 +180,7 @@ impl Site {
                         .find(|host| is_node(host, node))
                         .map_or(node, String::as_str)
                         .to_owned();
-                    if includes_node(&hosts, node)
+                    if includes_node(hosts, node)
                         || owners.contains(&name)
                         || check_host_name(&name).is_err()
                     {
@@ -181,21 +204,13 @@ impl Site {
                 }
             }
         }
+        Ok(owners)
+    }
 
-        let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
-        hosts.extend(
-            added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()),
-        );
-        if !is_query {
-            self.prefer_providers(&mut hosts, &query.paths);
-        }
-
-        if hosts.iter().any(|host| host.problem().is_some()) {
-            return Ok(hosts);
-        }
-
+    /// Fails unless the command can use each path on one of the hosts.
+    fn check_paths_found(&self, hosts: &[Surveyed], query: &Query) -> Result<(), Failure> {
         for (number, asked) in query.paths.iter().enumerate() {
-            let matches = || surveys(&hosts).filter_map(|survey| survey.matches.get(number));
+            let matches = || surveys(hosts).filter_map(|survey| survey.matches.get(number));
             let is_group = matches()
                 .any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
             let command = self.invocation.command.as_str();
@@ -211,11 +226,11 @@ impl Site {
                 continue;
             }
 
-            match surveys(&hosts)
+            match surveys(hosts)
                 .find_map(|survey| survey.stopped_group(survey.matches.get(number)?))
             {
                 // The group's nodes still have its history.
-                Some(_) if is_query => {}
+                Some(_) if self.is_query() => {}
                 Some(Group { name, .. }) => {
                     let message = format!(
                         "cannot {command} {asked}: the failover group {name} runs on no node"
@@ -238,8 +253,7 @@ impl Site {
                 }
             }
         }
-
-        Ok(hosts)
+        Ok(())
     }
 
     /// Returns whether the command shows the past, which a node also has of a failover group that

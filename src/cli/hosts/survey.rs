@@ -81,7 +81,9 @@ pub(super) fn survey(query: &Query) -> Survey {
         }
         Err(problem) if problem.code == Code::NoDaemon.number() && socket.is_none() => {
             survey.problem = Some(denied_access(&places).unwrap_or(problem));
-            if let Some(host) = query.previews.first().and_then(|_| EmptyHost::find(None)) {
+            if !query.previews.is_empty()
+                && let Some(host) = EmptyHost::find(None)
+            {
                 preview::describe(query, Some(&host.trees), &mut survey);
             }
         }
@@ -181,7 +183,9 @@ fn read_daemons(
             {
                 let name = part.group.clone();
                 let owner = part.node.clone();
-                elsewhere.extend((owner != survey.node).then(|| name.clone()));
+                if owner != survey.node {
+                    elsewhere.push(name.clone());
+                }
                 survey.groups.push(Group {
                     name,
                     cluster: cluster_status.cluster.clone(),
@@ -235,9 +239,11 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
 
     let group_of = |path: &str| survey.groups.iter().find(|group| group.name == tree_of(path));
     let mut found = Match::default();
-    found.elsewhere.extend(
-        group_of(asked).filter(|group| !survey.owns(group)).map(|group| group.name.clone()),
-    );
+    if let Some(group) = group_of(asked)
+        && !survey.owns(group)
+    {
+        found.elsewhere.push(group.name.clone());
+    }
     for path in paths {
         match group_of(&path) {
             Some(group) if !survey.owns(group) => {
@@ -278,8 +284,6 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
             .iter()
             .filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)))
     };
-    let explain =
-        |path: &str, verdict: &RowCondition| format!("{path}: {}", clause(&verdict.reason));
 
     let mut verdicts = Vec::new();
     if let Some(top) = tops.iter().max_by_key(|top| top.verdict.condition.urgency()) {
@@ -303,6 +307,40 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
         verdicts.push(RowCondition::new(top.verdict.condition, reason));
     }
 
+    add_group_verdicts(survey, report, &paths, is_whole, &mut verdicts);
+
+    match &survey.problem {
+        Some(problem) if problem.code == Code::NoDaemon.number() => {
+            verdicts.push(RowCondition::new(Condition::Stopped, "woodward is not running"));
+        }
+        Some(problem) => {
+            verdicts.push(RowCondition::new(Condition::Unknown, problem.error.clone()))
+        }
+        None if is_whole && verdicts.is_empty() => {
+            verdicts.push(RowCondition::new(Condition::Healthy, "no tree runs here"))
+        }
+        None => {}
+    }
+
+    let condition = verdicts
+        .iter()
+        .map(|verdict| verdict.condition)
+        .max_by_key(|condition| condition.urgency())?;
+    let reasons: Vec<&str> =
+        verdicts.iter().filter(|one| one.condition == condition).map(|one| &*one.reason).collect();
+    let services = Some(Count::for_rows(selected().map(|status| status.row)));
+    Some(RowCondition { services, ..RowCondition::new(condition, reasons.join("; ")) })
+}
+
+/// Adds the conditions of the selected failover groups, as far as the rows of this host do not show
+/// them. If the query `is_whole`, it has no paths and selects every group.
+fn add_group_verdicts(
+    survey: &Survey,
+    report: &Report,
+    paths: &[String],
+    is_whole: bool,
+    verdicts: &mut Vec<RowCondition>,
+) {
     let is_asked = |group: &Group| {
         is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name))
     };
@@ -321,7 +359,9 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
             continue;
         }
 
-        if let Some(outage) = group.outage.as_ref().filter(|_| is_selected) {
+        if let Some(outage) = &group.outage
+            && is_selected
+        {
             // What the node last heard about the group may no longer be true.
             let reason = format!("{} cannot run here: {}", group.name, outage.error);
             let known = verdicts
@@ -363,26 +403,8 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondi
             )),
         }
     }
+}
 
-    match &survey.problem {
-        Some(problem) if problem.code == Code::NoDaemon.number() => {
-            verdicts.push(RowCondition::new(Condition::Stopped, "woodward is not running"));
-        }
-        Some(problem) => {
-            verdicts.push(RowCondition::new(Condition::Unknown, problem.error.clone()))
-        }
-        None if is_whole && verdicts.is_empty() => {
-            verdicts.push(RowCondition::new(Condition::Healthy, "no tree runs here"))
-        }
-        None => {}
-    }
-
-    let condition = verdicts
-        .iter()
-        .map(|verdict| verdict.condition)
-        .max_by_key(|condition| condition.urgency())?;
-    let reasons: Vec<&str> =
-        verdicts.iter().filter(|one| one.condition == condition).map(|one| &*one.reason).collect();
-    let services = Some(Count::for_rows(selected().map(|status| status.row)));
-    Some(RowCondition { services, ..RowCondition::new(condition, reasons.join("; ")) })
+fn explain(path: &str, verdict: &RowCondition) -> String {
+    format!("{path}: {}", clause(&verdict.reason))
 }

@@ -105,7 +105,7 @@ impl Output<'_> {
             // All events are requested, because a change of the clock has no path.
             let mut recent = client.call(endpoint, routes::events(""))?;
             let directory =
-                self.searches_history().then(|| history_directory(client, endpoint)).flatten();
+                if self.searches_history() { history_directory(client, endpoint) } else { None };
             let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
             let history = self.read_needed(&directory, paths, &mut recent).unwrap_or_default();
             let mut facts = merged(history, recent, paths);
@@ -185,7 +185,10 @@ impl Output<'_> {
         recent: &mut Vec<FactLine>,
     ) -> io::Result<Vec<FactLine>> {
         // A follower recognizes the events that `-n` has left out by having read them.
-        let mut missing = self.args.lines.filter(|_| !self.args.follow).unwrap_or(usize::MAX);
+        let mut missing = match self.args.lines {
+            Some(lines) if !self.args.follow => lines,
+            _ => usize::MAX,
+        };
         let mut is_clock_set = false;
         let mut is_partial = false;
         let mut is_first = |fact: &FactLine| {

@@ -52,7 +52,10 @@ pub fn run(args: Args) -> ExitCode {
             let missing: Vec<&str> = found.up.missing.iter().map(String::as_str).collect();
             let elsewhere = runs_elsewhere(&missing, &args.target);
             // A fault on this host matters more than a group that runs elsewhere.
-            elsewhere.filter(|_| found.is_only_absent()).unwrap_or(failure).report();
+            match elsewhere {
+                Some(elsewhere) if found.is_only_absent() => elsewhere.report(),
+                _ => failure.report(),
+            };
         }
         if found.up.up { Code::Done } else { Code::Failed }
     }))
@@ -80,7 +83,10 @@ fn check_daemons(args: &Args, paths: &[String], limit: Duration) -> Result<UpChe
         // If other daemons answer, the path of a tree whose daemon has exited is reported as a
         // usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
-        is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
+        if is_absent && let Some(gave_up) = gave_up_failure(&paths, &args.target, state) {
+            return gave_up;
+        }
+        failure
     })
 }
 

@@ -63,9 +63,14 @@ fn read_stored(args: &Args, failure: Failure) -> Result<Vec<RevisionEntry>, Fail
     // The default directory may belong to another daemon than that of an explicit socket.
     let has_default =
         !args.target.has_explicit_socket() || args.tree.is_some() && failure.code == Code::NoDaemon;
-    let state = args.state.clone().or_else(|| has_default.then(target::host)?.state);
-    let Some(state) = state.filter(|_| matches!(failure.code, Code::NoDaemon | Code::Usage)) else {
-        return Err(failure);
+    let state = match &args.state {
+        None if has_default => target::host().state,
+        given => given.clone(),
+    };
+    let is_not_running = matches!(failure.code, Code::NoDaemon | Code::Usage);
+    let state = match state {
+        Some(state) if is_not_running => state,
+        _ => return Err(failure),
     };
 
     let all = stored_revisions(&state, args.tree.as_deref(), args.number);

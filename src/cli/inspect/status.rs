@@ -189,7 +189,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
     };
     match text {
         Ok(text) => {
-            let silent = client.silent().filter(|_| path.is_none());
+            let silent = if path.is_none() { client.silent() } else { None };
             Ok(StatusOutput { text, failure: silent.map(|silent| silent.clone().into()) })
         }
         // The path may belong to a tree whose own daemon is not running. If another node runs it,
@@ -358,7 +358,7 @@ fn details(
     report: &Report,
 ) -> Result<String, Failure> {
     let shown = client.show_briefly(endpoint, path)?;
-    let looks = detail::RenderContext {
+    let context = detail::RenderContext {
         now: clock::wall(),
         zone: clock::zone,
         columns: columns(),
@@ -382,7 +382,7 @@ fn details(
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
     Ok(away
-        + &detail::format_detail(&shown, report.iter().next(), &subtree, looks)
+        + &detail::format_detail(&shown, report.iter().next(), &subtree, context)
         + &revision
         + &warnings)
 }

@@ -129,7 +129,10 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
         return Ok(owner.or(all.first()).copied().into_iter().collect());
     }
 
-    let Some(file) = args.file.as_ref().filter(|_| all.len() > 1) else { return Ok(all) };
+    let file = match &args.file {
+        Some(file) if all.len() > 1 => file,
+        _ => return Ok(all),
+    };
     if let Some(id) = literal_tree_id(file) {
         if let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(&id)) {
             return Ok(vec![endpoint]);
@@ -164,10 +167,11 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
         }
     }
 
-    Err(id.map_or_else(
-        || refused.map_or_else(offline::daemon_not_running, Failure::from),
-        |id| ambiguous_daemon_error(file, &id, &all),
-    ))
+    Err(match (id, refused) {
+        (Some(id), _) => ambiguous_daemon_error(file, &id, &all),
+        (None, Some(problem)) => problem.into(),
+        (None, None) => offline::daemon_not_running(),
+    })
 }
 
 /// The error for a new tree when there are several daemons that could take it.
@@ -209,15 +213,18 @@ fn daemon_with_undo<'c>(
             format!("cannot undo: several trees have an apply to undo: {}", trees.join(", "));
         return Err(Failure::usage(error).hint("name the tree: woodward apply --undo TREE"));
     }
-    match refused.filter(|_| able.is_empty()) {
-        Some(problem) => Err(problem.into()),
-        None => Ok(able),
+    match refused {
+        Some(problem) if able.is_empty() => Err(problem.into()),
+        _ => Ok(able),
     }
 }
 
 /// Returns the tree that `--undo` was given, by its name or by its file.
 fn tree_to_undo(args: &Args) -> Option<String> {
-    let given = args.file.as_ref().filter(|_| args.undo)?;
+    if !args.undo {
+        return None;
+    }
+    let given = args.file.as_ref()?;
     Some(literal_tree_id(given).unwrap_or_else(|| given.to_string_lossy().into_owned()))
 }
 
@@ -229,12 +236,12 @@ fn expecting(args: &Args, dry_run: bool) -> Route<Lines> {
 
 /// Builds the request without `expect`.
 fn route(args: &Args, dry_run: bool) -> Route<Lines> {
-    let file = args
-        .file
-        .as_ref()
-        .filter(|_| !args.undo)
-        .map(|file| absolute(&follow_pointer(&through_links(file))));
-    let timeout = args.timeout.timeout.filter(|_| args.rollback);
+    let file = match &args.file {
+        Some(file) if !args.undo => Some(absolute(&follow_pointer(&through_links(file)))),
+        _ => None,
+    };
+    // The daemon enforces the timeout only with `--rollback`.
+    let timeout = if args.rollback { args.timeout.timeout } else { None };
     let unset: Vec<_> = args.unset.iter().map(|name| (name.clone(), String::new())).collect();
 
     routes::apply()

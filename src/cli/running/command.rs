@@ -176,10 +176,8 @@ fn waits_only_for_missing_programs(
 fn is_optional(plans: &Plans<impl FnOnce() -> Vec<Plan>>, row: &ChildState) -> bool {
     let is_temporary = |plan: &Plan| {
         let mut ids = row.path.strip_prefix(&*plan.tree.id)?.strip_prefix('/')?.split('/');
-        let mut child = plan.tree.root.list().iter().find({
-            let id = ids.next()?;
-            move |child| *child.id == *id
-        })?;
+        let first = ids.next()?;
+        let mut child = plan.tree.root.list().iter().find(|child| *child.id == *first)?;
         for id in ids {
             let spec::Kind::Supervisor(supervisor) = &child.kind else { return None };
             child = supervisor.list().iter().find(|child| *child.id == *id)?;

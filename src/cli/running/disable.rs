@@ -39,7 +39,7 @@ pub(super) fn mark_disabled(entry: &Path, is_wanted: bool) -> Result<(), Failure
 
 fn disable(given: &Path) -> Result<(), Failure> {
     let directory = boot_directory()?;
-    let by_file = given.is_file().then(|| boot::entry_of_file(given)).flatten();
+    let by_file = if given.is_file() { boot::entry_of_file(given) } else { None };
     let is_named = |entry: &PathBuf| {
         [boot::tree_of(entry), name_of(entry)].iter().any(|it| Path::new(it) == given)
     };

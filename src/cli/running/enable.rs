@@ -57,13 +57,16 @@ pub(super) fn boot_directory() -> Result<PathBuf, Failure> {
 fn enable(args: &Args) -> Result<(), Failure> {
     let file = absolute(&head::follow_pointer(&through_links(&args.file)));
     let mut options = Options { vars: args.vars.clone(), ..Options::of_this_process() };
-    let id = head::tree_id(&file, &options)
-        .map_or_else(|| load(&file, &options).map(|it| it.tree.id.to_string()), Ok)?;
+    let id = match head::tree_id(&file, &options) {
+        Some(id) => id,
+        None => load(&file, &options)?.tree.id.to_string(),
+    };
     crate::tools::systemd::claim::Claims::read().take(&id, false)?;
     let entry = choose_entry(&file, &id)?;
     let unit = BootUnit::of(&entry);
-    if let Some((name, _)) =
-        unit.iter().filter(|it| it.is_shared()).flat_map(BootUnit::directory_variables).next()
+    if let Some(unit) = &unit
+        && unit.is_shared()
+        && let Some((name, _)) = unit.directory_variables().into_iter().next()
     {
         let message =
             format!("cannot enable {id}: woodward.service does not get your {name} at boot");
@@ -109,8 +112,12 @@ fn enable(args: &Args) -> Result<(), Failure> {
 
     let inherits_directory =
         plan.workers.iter().any(|it| it.working_directory.is_none() && !it.task);
-    let working_directory = working_directory.filter(|_| inherits_directory);
-    if let Some(link) = working_directory.as_ref().filter(|it| input::resolved(it) != **it) {
+    if !inherits_directory {
+        working_directory = None;
+    }
+    if let Some(link) = &working_directory
+        && input::resolved(link) != *link
+    {
         print_stderr(format_args!(
             "warning: the services without a working_directory follow a switch of {} only when woodward itself is restarted\n\
              hint: set working_directory = \"${{dir}}\" in [defaults]",
@@ -175,7 +182,9 @@ fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
 
 fn load(file: &Path, options: &Options) -> Result<Plan, Failure> {
     let loaded = tree::load(file, options).map_err(|diagnostics| {
-        diagnostics.iter().for_each(print_stderr);
+        for diagnostic in &diagnostics {
+            print_stderr(diagnostic);
+        }
         let hint = if file.exists() {
             "fix the errors, or add the missing variables with --var"
         } else {
@@ -345,7 +354,9 @@ fn enable_unit(
              hint: set output = { file = \"...\" } in the tree, or run sudo mkdir /var/log/journal && sudo journalctl --flush",
         );
     }
-    unit.stop_timeout_warning(plan).inspect(|warning| print_stderr(warning));
+    if let Some(warning) = unit.stop_timeout_warning(plan) {
+        print_stderr(warning);
+    }
     lingers?;
 
     let now = if is_running {

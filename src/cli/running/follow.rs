@@ -68,7 +68,8 @@ pub(in crate::cli) fn send_and_follow(
         wait.waiting_for("the daemon to check and prepare the change");
         let mut tells_bridge = !output.json && std::env::var_os(REQUESTER_VARIABLE).is_some();
         let streamed = own_wait::stream(client, endpoint, route.clone(), |json, step| {
-            if std::mem::take(&mut tells_bridge) {
+            if tells_bridge {
+                tells_bridge = false;
                 report::print_stderr(FILES_READ);
             }
             let text = follower.step(step, json);
@@ -78,7 +79,9 @@ pub(in crate::cli) fn send_and_follow(
         // A failure in one daemon must not keep the request from reaching the others.
         if let Err(failure) = follower.finish(client, streamed.map_err(Into::into)) {
             failure.report();
-            worst = if worst == Code::Done { failure.code } else { worst };
+            if worst == Code::Done {
+                worst = failure.code;
+            }
         }
     }
     Ok(worst)
@@ -227,7 +230,9 @@ impl<'a> Follower<'a> {
             text.extend(files);
             text.extend(forecast.paths.iter().filter_map(|path| self.expect(path)));
         } else {
-            text.extend(self.output.several_trees.then(|| format!("{}:\n", forecast.tree)));
+            if self.output.several_trees {
+                text.push_str(&format!("{}:\n", forecast.tree));
+            }
             text.push_str(&format_forecast(&forecast, waits));
         }
 
@@ -294,23 +299,39 @@ impl<'a> Follower<'a> {
 
     fn print_summaries(&mut self, client: &Client) {
         let endpoint = self.endpoint;
-        let is_text = !self.output.json;
-        if is_text {
-            report::print(&(self.unfinished_first_run() + &self.printer.flush()));
+        if !self.output.json {
+            self.print_running_summaries(client);
         }
+        for (tree, summary) in self.inactive.drain(..) {
+            let elsewhere = locate_remote(client, endpoint, &tree);
+            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
+            report::print(&elsewhere.map_or(summary, standby));
+        }
+    }
 
-        for forecast in self.forecasts.iter().filter(|_| is_text && self.route.has("dry_run")) {
-            let stays = |path: &String| {
-                forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay)
-            };
-            report::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
+    /// Prints the remaining lines of progress, the notes of a dry run, and the summary of each
+    /// running tree.
+    fn print_running_summaries(&mut self, client: &Client) {
+        let endpoint = self.endpoint;
+        report::print(&(self.unfinished_first_run() + &self.printer.flush()));
+
+        if self.route.has("dry_run") {
+            for forecast in &self.forecasts {
+                let stays = |path: &String| {
+                    forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay)
+                };
+                report::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
+            }
         }
 
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
-        if let Some(digest) = digest.filter(|_| is_text && self.route.is_apply()) {
+        if let Some(digest) = digest
+            && self.route.is_apply()
+        {
             report::print(&format!("to apply exactly this, add --expect {digest}\n"));
         }
-        for (tree, error) in self.running.iter().filter(|_| is_text) {
+
+        for (tree, error) in &self.running {
             let succeeded = error.is_none();
             let forecast =
                 self.forecasts.iter().rfind(|forecast| succeeded && forecast.tree == *tree);
@@ -320,11 +341,6 @@ impl<'a> Follower<'a> {
             let summary =
                 final_summary(client, endpoint, tree, &subject, forecast, is_certain, error);
             report::print(&self.style.for_locale(&summary));
-        }
-        for (tree, summary) in self.inactive.drain(..) {
-            let elsewhere = locate_remote(client, endpoint, &tree);
-            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
-            report::print(&elsewhere.map_or(summary, standby));
         }
     }
 
@@ -350,10 +366,10 @@ impl<'a> Follower<'a> {
             && !revisions.is_empty()
             && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
         let can_follow = is_known && !has_outcome && output.wait && !route.has("save");
-        can_follow
-            .then(|| follow_again(client, endpoint, &revisions, output))
-            .flatten()
-            .unwrap_or(ended)
+        if can_follow && let Some(result) = follow_again(client, endpoint, &revisions, output) {
+            return result;
+        }
+        ended
     }
 }
 
@@ -530,30 +546,30 @@ fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
     let waits: BTreeMap<&str, &Waits> = waits.iter().map(|it| (&*it.path, it)).collect();
     let mut out = String::new();
     for what in What::ALL {
-        let mut listed = String::new();
+        let mut lines = String::new();
         for path in forecast.paths.iter().filter(|path| path.what == what) {
             let why = reason(path);
             if (what == What::Stay || path.supervisor) && why.is_empty() && path.values.is_empty() {
                 continue;
             }
 
-            listed.push_str(format!("  {}  {why}", path.path).trim_end());
-            listed.push('\n');
-            listed.extend(
+            lines.push_str(format!("  {}  {why}", path.path).trim_end());
+            lines.push('\n');
+            lines.extend(
                 path.values
                     .iter()
                     .filter(|value| is_informative(path, value))
                     .map(format_changed_value),
             );
             for clause in waits.get(&*path.path).map(|it| it.describe()).unwrap_or_default() {
-                listed.push_str(&format!("    {}\n", printable(&clause)));
+                lines.push_str(&format!("    {}\n", printable(&clause)));
             }
         }
 
         match forecast.number(what) {
-            0 if listed.is_empty() => {}
-            0 => out += &format!("{what}\n{listed}"),
-            count => out += &format!("{what} {count}\n{listed}"),
+            0 if lines.is_empty() => {}
+            0 => out += &format!("{what}\n{lines}"),
+            count => out += &format!("{what} {count}\n{lines}"),
         }
     }
     out

@@ -188,7 +188,9 @@ pub(in crate::cli) fn prepare(
 
     // Check an explicit socket before creating anything, so that a refused run leaves nothing
     // behind.
-    args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
+    if let Some(socket) = &args.socket {
+        ensure_socket_is_free(socket)?;
+    }
 
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
@@ -207,10 +209,9 @@ pub(in crate::cli) fn prepare(
         places.history = Some(settings.state_directory.join(&id));
     }
 
-    if init
-        && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
-        && args.socket.is_none()
-    {
+    let is_in_usual_place =
+        host.runtime.first().is_some_and(|first| places.socket.starts_with(first));
+    if init && !is_in_usual_place && args.socket.is_none() {
         let text = format!("woodward: the socket is {}\n", places.socket.display());
         print_stderr_raw(if settings.format == Format::Json { json_message(&text) } else { text });
     }
@@ -245,7 +246,9 @@ pub(in crate::cli) fn prepare(
     }
 
     if woodward_keeper::served(&places.run).is_none() {
-        places.history.as_deref().into_iter().for_each(os::pacemaker::mark_run);
+        if let Some(history) = &places.history {
+            os::pacemaker::mark_run(history);
+        }
         left_out::save(&places.run, &Vec::from_iter(refused.into_iter().map(|(file, _)| file)));
         link_socket(
             &places.run,

@@ -88,21 +88,29 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     for endpoint in selected {
         // A failure in one daemon must not keep the others from shutting down.
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
-        for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
-            let problem = ended.as_ref().err().map(|failure| ApiError {
-                hint: failure.hint.clone(),
-                ..ApiError::with_code(failure.code, failure.message.clone())
-            });
-            let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
-            let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
-            let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
-            report::print(&format!("{}\n", serde_json::json!(line)));
+        if args.json {
+            for tree in &endpoint.daemon.trees {
+                let problem = ended.as_ref().err().map(|failure| ApiError {
+                    hint: failure.hint.clone(),
+                    ..ApiError::with_code(failure.code, failure.message.clone())
+                });
+                let step =
+                    Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
+                let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
+                let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
+                report::print(&format!("{}\n", serde_json::json!(line)));
+            }
         }
         outcome = outcome.and(ended);
     }
     // With `--all`, a daemon that did not respond counts as a failure.
-    let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
-    outcome.and(missed.map_or(Ok(()), |silent| Err(Failure::from(silent.clone()))))
+    if let Some(silent) = client.silent()
+        && args.all
+        && stops_unit.is_none()
+    {
+        outcome = outcome.and(Err(Failure::from(silent.clone())));
+    }
+    outcome
 }
 
 /// Says which of a daemon's trees will stop although the command line names only others.
@@ -139,7 +147,9 @@ fn select_daemons<'c>(
         return Ok(all);
     }
 
-    if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
+    if let Some(own) = stops_unit
+        && args.trees.is_empty()
+    {
         // This unit's daemon may have exited already. The daemon of another unit must not be chosen
         // instead.
         let unit = |endpoint: &Endpoint| Unit::containing(i32::try_from(endpoint.daemon.pid).ok()?);
@@ -147,7 +157,7 @@ fn select_daemons<'c>(
     }
 
     // A daemon that does not respond is still running, and may be the intended one.
-    let silent = client.silent().filter(|_| stops_unit.is_none());
+    let silent = if stops_unit.is_none() { client.silent() } else { None };
     let is_clear = all.len() == 1 && silent.is_none() || all.is_empty() && stops_unit.is_some();
     if args.trees.is_empty() && is_clear {
         return Ok(all);

@@ -108,10 +108,17 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     let socket = sections::socket(&own.file, &directory)?;
     let set = own.settings()?;
 
-    socket.as_ref().map_or(Ok(()), |socket| clear_socket(&socket.file))?;
+    if let Some(socket) = &socket {
+        clear_socket(&socket.file)?;
+    }
     raise_limits(own)?;
-    own.get("user")?.map_or(Ok(()), |user| become_user(&user))?;
-    sections::port(&own.file)?.as_ref().map(rpc::bind).transpose()?;
+    if let Some(user) = own.get("user")? {
+        become_user(&user)?;
+    }
+    if let Some(port) = sections::port(&own.file)? {
+        // This only tests the port. The daemon binds it again.
+        rpc::bind(&port)?;
+    }
     let open_log = || {
         let log = open_to_append(&log_file);
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
@@ -141,8 +148,11 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     saved.map_err(|error| format!("cannot write to {}: {error}", places.run.display()))?;
 
     // Programs that have outlived their supervisord are taken over, and keep their log files.
-    if !own.is_on("nocleanup")? && woodward_keeper::noted(&places.run).is_empty() {
-        auto_logs.inspect(AutoLogs::remove_old);
+    if !own.is_on("nocleanup")?
+        && woodward_keeper::noted(&places.run).is_empty()
+        && let Some(auto_logs) = &auto_logs
+    {
+        auto_logs.remove_old();
     }
 
     if let Some(log) = log

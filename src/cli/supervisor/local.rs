@@ -163,11 +163,12 @@ impl Local {
                         errors.remove(&path);
                         let program =
                             program_errors.remove(&path).flatten().map(CommandError::Program);
-                        let other = |it: ApiError| {
-                            CommandError::Other(with_program_names(&it.error).into_owned())
-                        };
-                        errors
-                            .extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
+                        if let Some(problem) = problem {
+                            let other = || {
+                                CommandError::Other(with_program_names(&problem.error).into_owned())
+                            };
+                            errors.insert(path, program.unwrap_or_else(other));
+                        }
                     }
                     _ => {}
                 }

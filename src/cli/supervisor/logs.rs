@@ -47,7 +47,9 @@ pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, ApiEr
                 "{name}: {}",
                 if is_cleared { "cleared" } else { "ERROR (failed)" }
             ));
-            code = if is_cleared { code } else { 1 };
+            if !is_cleared {
+                code = 1;
+            }
         }
     }
     Ok(code)
@@ -87,7 +89,7 @@ fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result
     loop {
         Client::pause(POLL_INTERVAL);
         // The last known byte is read again. If it is gone, the file has been rotated or cleared.
-        let known = usize::from(offset > 0);
+        let known = offset.min(1);
         let text = read((offset - known).into())?.unwrap_or_default();
         match text.as_str().and_then(|text| text.get(known..)) {
             Some(new) => {

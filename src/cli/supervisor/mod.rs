@@ -95,7 +95,9 @@ fn parse_options(
                 return Err(format!("option --{name} takes no value"));
             }
             (false, rest) => {
-                rest.inspect(|rest| args.push_front(format!("-{rest}")));
+                if let Some(rest) = rest {
+                    args.push_front(format!("-{rest}"));
+                }
                 String::new()
             }
         };

@@ -117,11 +117,14 @@ impl Command<'_> {
             };
 
             let (why, status) = self.inapplicable;
-            if let Some(info) =
-                processes.first().filter(|info| !is_many && !(self.applies)(&info.state))
+            if let Some(info) = processes.first()
+                && !is_many
+                && !(self.applies)(&info.state)
             {
                 print_line(format_args!("{}: ERROR ({why})", info.full_name()));
-                code = if status == 0 { code } else { status };
+                if status != 0 {
+                    code = status;
+                }
             }
 
             processes.retain(|info| (self.applies)(&info.state));
@@ -225,8 +228,9 @@ pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, ApiErro
                 for info in &processes {
                     print_line(info.pid);
                 }
-                code =
-                    if !is_many && processes.iter().any(|info| info.pid == 0) { 7 } else { code };
+                if !is_many && processes.iter().any(|info| info.pid == 0) {
+                    code = 7;
+                }
             }
             _ => {
                 print_line(format_args!("No such process {name}"));

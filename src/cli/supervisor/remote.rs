@@ -140,6 +140,9 @@ impl Remote {
             _ => &[action],
         };
         let arguments = Vec::from_iter(group.map(Value::from));
-        methods.iter().try_for_each(|method| self.ask(method, &arguments).map(drop))
+        for method in methods {
+            self.ask(method, &arguments)?;
+        }
+        Ok(())
     }
 }

@@ -65,13 +65,13 @@ impl WaitArgs {
     /// Pacemaker blocks it.
     pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
-        let watch = WaitMonitor::start_with_hint(
+        let monitor = WaitMonitor::start_with_hint(
             action,
             &timeout,
             "check the progress with woodward cluster status",
         );
-        watch.waiting_for("the cluster to act on the request");
-        watch
+        monitor.waiting_for("the cluster to act on the request");
+        monitor
     }
 }
 
@@ -154,61 +154,45 @@ pub struct ConfirmArgs {
 
 /// Runs `cluster move`.
 pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
-    let watch = args.wait.start_wait(&format!("move {}", args.group));
-    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
-    refuse_while_unfenced(&member.status, &format!("move {}", args.group))?;
+    let monitor = args.wait.start_wait(&format!("move {}", args.group));
+    let mut connection = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&connection.status, &format!("move {}", args.group))?;
 
-    let group = member.resolve_group(&args.group)?;
-    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+    let group = connection.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| connection.resolve_node(node)).transpose()?;
 
-    let before = member.status.group(&group).cloned();
-    let verdicts = member.report();
+    let before = connection.status.group(&group).cloned();
+    let verdicts = connection.report();
     let query =
         [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
-    expect_handover(&member, std::slice::from_ref(&group));
-    submit(&member, "move", &query, &args.request.message)?;
-    if before
+    expect_handover(&connection, std::slice::from_ref(&group));
+    submit(&connection, "move", &query, &args.request.message)?;
+
+    // A move to the node that the group is on takes back the request that was pending.
+    let withdraws_request = before
         .as_ref()
-        .is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node)
-    {
+        .is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node);
+    if withdraws_request {
         let text = format!("{group}: the earlier move request is withdrawn");
-        return print_result(&mut member, &args.request.output, &text);
+        return print_result(&mut connection, &args.request.output, &text);
     }
 
-    member.report_busy_services(&watch);
-    let Some(before) = before.filter(|_| !args.wait.no_wait) else {
-        return print_result(
-            &mut member,
-            &args.request.output,
-            &format!("{group}: move requested; not waiting for it"),
-        );
+    connection.report_busy_services(&monitor);
+    let before = match before {
+        Some(before) if !args.wait.no_wait => before,
+        _ => {
+            return print_result(
+                &mut connection,
+                &args.request.output,
+                &format!("{group}: move requested; not waiting for it"),
+            );
+        }
     };
 
     let mut progress = Progress::new(args.request.output.json);
-    // The request appears in the status after a short delay. Once it has appeared and gone, it has
-    // been carried out or refused.
     let asked = clock::now();
-    let mut was_requested = false;
-    let after = follow_handover(
-        &mut member,
-        std::slice::from_ref(&group),
-        Requested::ForGroup,
-        args.wait.timeout,
-        |status| {
-            let part = status.group(&group)?;
-            progress.update(part);
-            watch.waiting_for(describe_next_step(part));
-
-            let moved = part.epoch > before.epoch && is_settled(part);
-            was_requested |= part.wish.is_some();
-            let gone =
-                part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
-            // A group without a node is still moving: its node is being fenced.
-            let given_up =
-                gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
-            (moved || given_up).then(|| part.clone())
-        },
-    )?;
+    let after =
+        follow_move(&mut connection, &before, asked, args.wait.timeout, &mut progress, &monitor)?;
     progress.close();
 
     let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
@@ -229,19 +213,21 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
     let gap =
         progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
-    if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
+    if let Some(on) = &part.node
+        && missed.is_none()
+        && part.phase.as_deref() == Some("active")
+    {
         await_services(
-            &member,
+            &connection,
             std::slice::from_ref(&part),
             &action,
             asked + args.wait.timeout,
-            &watch,
+            &monitor,
         )?;
-        member.warn_if_worse(verdicts.as_ref());
-        if let Some(preferred) = part
-            .candidates
-            .first()
-            .filter(|first| first.node != *on && member.status.engine.is_none())
+        connection.warn_if_worse(verdicts.as_ref());
+        if let Some(preferred) = part.candidates.first()
+            && preferred.node != *on
+            && connection.status.engine.is_none()
         {
             report::print_stderr(format_args!(
                 "note: no failback to {} follows a manual move",
@@ -249,7 +235,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
             ));
         }
         return print_result(
-            &mut member,
+            &mut connection,
             &args.request.output,
             &format!("{group} is on {on}, epoch {}{gap}", part.epoch),
         );
@@ -260,29 +246,65 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
 }
 
+/// Waits until the move that was requested at the time `asked` is done or given up. Returns the
+/// group as it is then, or `None` after the timeout.
+fn follow_move(
+    connection: &mut Connection,
+    before: &Part,
+    asked: Time,
+    timeout: Duration,
+    progress: &mut Progress,
+    monitor: &WaitMonitor,
+) -> Result<Option<Part>, Failure> {
+    let group = &before.group;
+    // The request appears in the status after a short delay. Once it has appeared and gone, it has
+    // been carried out or refused.
+    let mut was_requested = false;
+    follow_handover(
+        connection,
+        std::slice::from_ref(group),
+        Requested::ForGroup,
+        timeout,
+        |status| {
+            let part = status.group(group)?;
+            progress.update(part);
+            monitor.waiting_for(describe_next_step(part));
+
+            let moved = part.epoch > before.epoch && is_settled(part);
+            was_requested |= part.wish.is_some();
+            let gone =
+                part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
+            // A group without a node is still moving: its node is being fenced.
+            let given_up =
+                gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
+            (moved || given_up).then(|| part.clone())
+        },
+    )
+}
+
 /// Runs `cluster drain`.
 pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
-    let watch = args.wait.start_wait(&format!("drain {}", args.node));
-    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
-    refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
+    let monitor = args.wait.start_wait(&format!("drain {}", args.node));
+    let mut connection = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&connection.status, &format!("drain {}", args.node))?;
 
-    let node = member.resolve_node(&args.node)?;
+    let node = connection.resolve_node(&args.node)?;
     let moved: Vec<String> =
-        member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
-    let before = member.status.clone();
-    let verdicts = member.report();
-    expect_handover(&member, &moved);
+        connection.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
+    let before = connection.status.clone();
+    let verdicts = connection.report();
+    expect_handover(&connection, &moved);
     submit(
-        &member,
+        &connection,
         "drain",
         &[("node", Some(&node)), ("now", args.now.then_some("true"))],
         &args.request.message,
     )?;
 
-    member.report_busy_services(&watch);
+    connection.report_busy_services(&monitor);
     if args.wait.no_wait {
         return print_result(
-            &mut member,
+            &mut connection,
             &args.request.output,
             &format!("{node}: drain requested; not waiting for it"),
         );
@@ -292,8 +314,12 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let quiet = args.request.output.json;
     let asked = clock::now();
     let mut was_drained = false;
-    let done =
-        follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |status| {
+    let done = follow_handover(
+        &mut connection,
+        &moved,
+        Requested::ForNode,
+        args.wait.timeout,
+        |status| {
             let mut all = status.node(&node)?.drained.is_some();
             let is_overdue = status.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
             if !all && (was_drained || is_overdue) {
@@ -312,50 +338,27 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
                     && !before.group(name).is_some_and(|before| has_returned(before, part));
                 if leaves || !is_settled(part) {
                     all = false;
-                    watch.waiting_for(describe_next_step(part));
+                    monitor.waiting_for(describe_next_step(part));
                 }
             }
             all.then(|| status.clone())
-        })?;
+        },
+    )?;
 
     let Some(status) = done else { return timed_out(&node, "drain", args.wait.timeout) };
-    if status.node(&node).is_some_and(|node| node.drained.is_none()) {
-        return Err(Failure::new(
-            Code::Failed,
-            format!("cannot drain {node}: the drain was cancelled"),
-        )
-        .hint("woodward cluster status"));
-    }
-
     let action = format!("drain {node}");
-    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(status.group(name)))
-    {
-        if part.from != part.node || why_nowhere_to_go(&status, part).is_none() {
-            check_not_returned(&action, before, part)?;
-        }
-    }
-
-    let stays = |part: &&Part| part.node.as_deref() == Some(&node);
-    if let Some(part) = status.groups.iter().filter(|part| moved.contains(&part.group)).find(stays)
-    {
-        let group = &part.group;
-        let why = why_nowhere_to_go(&status, part).unwrap_or_default();
-        let message = format!(
-            "cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})"
-        );
-        return Err(Failure::new(Code::Failed, message).hint(format!(
-            "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
-        )));
-    }
+    check_drained(&action, &node, &moved, &before, &status)?;
 
     let parts = moved.iter().filter_map(|name| status.group(name));
     let arrived: Vec<Part> = parts.filter(|part| part.node.is_some()).cloned().collect();
-    arrived.iter().for_each(warn_about_release);
+    for part in &arrived {
+        warn_about_release(part);
+    }
     for part in &arrived {
         warn_about_obstacle(verdicts.as_ref(), part);
     }
-    await_services(&member, &arrived, &action, asked + args.wait.timeout, &watch)?;
-    member.warn_if_worse(verdicts.as_ref());
+    await_services(&connection, &arrived, &action, asked + args.wait.timeout, &monitor)?;
+    connection.warn_if_worse(verdicts.as_ref());
 
     let down: Vec<&str> = moved
         .iter()
@@ -372,8 +375,47 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let text = format!(
         "{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}"
     );
-    let code = print_result(&mut member, &args.request.output, &text)?;
+    let code = print_result(&mut connection, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
+}
+
+/// Fails if the drain of `node` was cancelled, or if one of the groups that it should have `moved`
+/// has returned or stayed.
+fn check_drained(
+    action: &str,
+    node: &str,
+    moved: &[String],
+    before: &ClusterStatus,
+    status: &ClusterStatus,
+) -> Result<(), Failure> {
+    if status.node(node).is_some_and(|node| node.drained.is_none()) {
+        return Err(Failure::new(
+            Code::Failed,
+            format!("cannot drain {node}: the drain was cancelled"),
+        )
+        .hint("woodward cluster status"));
+    }
+
+    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(status.group(name)))
+    {
+        if part.from != part.node || why_nowhere_to_go(status, part).is_none() {
+            check_not_returned(action, before, part)?;
+        }
+    }
+
+    let stays = |part: &&Part| part.node.as_deref() == Some(node);
+    if let Some(part) = status.groups.iter().filter(|part| moved.contains(&part.group)).find(stays)
+    {
+        let group = &part.group;
+        let why = why_nowhere_to_go(status, part).unwrap_or_default();
+        let message = format!(
+            "cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})"
+        );
+        return Err(Failure::new(Code::Failed, message).hint(format!(
+            "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns whether a group has been stopped since `before`, and is on the same node again.
@@ -382,7 +424,10 @@ fn has_returned(before: &Part, part: &Part) -> bool {
 }
 
 fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Failure> {
-    match part.from.as_ref().filter(|_| has_returned(before, part)) {
+    if !has_returned(before, part) {
+        return Ok(());
+    }
+    match &part.from {
         Some(node) if part.from == part.node => {
             let hint = format!(
                 "find the output of a failed hook with `woodward logs {}` on {node}, fix the cause, and repeat this command",
@@ -430,9 +475,11 @@ fn warn_about_release(part: &Part) {
 
 /// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.
 pub(super) fn refuse_while_unfenced(status: &ClusterStatus, action: &str) -> Result<(), Failure> {
-    let Some(lost) = unfenced_node(&status.nodes).filter(|_| status.engine.is_some()) else {
+    let is_pacemaker = status.engine.is_some();
+    if !is_pacemaker {
         return Ok(());
-    };
+    }
+    let Some(lost) = unfenced_node(&status.nodes) else { return Ok(()) };
     let message = format!(
         "cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off"
     );
@@ -441,54 +488,54 @@ pub(super) fn refuse_while_unfenced(status: &ClusterStatus, action: &str) -> Res
 
 /// Runs `cluster undrain`.
 pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.output.target)?;
-    let node = member.resolve_node(&args.node)?;
-    submit(&member, "undrain", &[("node", Some(&node))], &None)?;
-    print_result(&mut member, &args.output, &format!("{node} may run groups again"))
+    let mut connection = Connection::find(&args.output.target)?;
+    let node = connection.resolve_node(&args.node)?;
+    submit(&connection, "undrain", &[("node", Some(&node))], &None)?;
+    print_result(&mut connection, &args.output, &format!("{node} may run groups again"))
 }
 
 /// Runs `cluster maintenance`.
 pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.request.output.target)?;
+    let mut connection = Connection::find(&args.request.output.target)?;
     let on = args.on == "on";
     let flag = if on { "true" } else { "false" };
-    submit(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
+    submit(&connection, "maintenance", &[("on", Some(flag))], &args.request.message)?;
     let text = if on {
         "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
     } else {
         "maintenance mode is off"
     };
-    print_result(&mut member, &args.request.output, text)
+    print_result(&mut connection, &args.request.output, text)
 }
 
 /// Runs `cluster forgive`.
 pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.output.target)?;
-    let group = member.resolve_group(&args.group)?;
-    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
-    submit(&member, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
+    let mut connection = Connection::find(&args.output.target)?;
+    let group = connection.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| connection.resolve_node(node)).transpose()?;
+    submit(&connection, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
     let nodes = node.unwrap_or_else(|| "every node".to_owned());
     let text = format!(
         "{group} may run on {nodes} again; if a cleanup had failed, you vouch that its disk is released"
     );
-    print_result(&mut member, &args.output, &text)
+    print_result(&mut connection, &args.output, &text)
 }
 
 /// Runs `cluster confirm`.
 pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.output.target)?;
+    let mut connection = Connection::find(&args.output.target)?;
     let Some(node) = &args.node else {
-        submit(&member, "restored", &[], &None)?;
+        submit(&connection, "restored", &[], &None)?;
         return print_result(
-            &mut member,
+            &mut connection,
             &args.output,
             "accepted the data now in etcd as the cluster state: all nodes rejoin automatically, and the stops and drains that this node knew stay in effect",
         );
     };
-    let node = member.resolve_node(node)?;
-    submit(&member, "confirm", &[("node", Some(&node))], &None)?;
+    let node = connection.resolve_node(node)?;
+    submit(&connection, "confirm", &[("node", Some(&node))], &None)?;
     print_result(
-        &mut member,
+        &mut connection,
         &args.output,
         &format!("{node} is confirmed to be powered off: other nodes may now take over its groups"),
     )
@@ -516,44 +563,44 @@ pub(super) fn is_settled(part: &Part) -> bool {
 /// Sends a command to the backend. Parameters without a value are left out, and `message` is the
 /// operator's reason.
 pub fn submit(
-    member: &Connection,
-    verb: &str,
+    connection: &Connection,
+    command: &str,
     query: &[(&str, Option<&str>)],
     message: &Option<String>,
 ) -> Result<(), Failure> {
     let words = query.iter().copied().chain([("text", message.as_deref())]);
     let words: Vec<(&str, &str)> = words.filter_map(|(name, value)| Some((name, value?))).collect();
-    member.send_command(verb, &words)
+    connection.send_command(command, &words)
 }
 
 /// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.
 pub fn poll_until<T>(
-    member: &mut Connection,
+    connection: &mut Connection,
     within: Duration,
     mut done: impl FnMut(&ClusterStatus) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
     for () in attempts(POLL_INTERVAL, within) {
-        if let Some(known) = done(member.refresh()?) {
+        if let Some(known) = done(connection.refresh()?) {
             return Ok(Some(known));
         }
     }
     Ok(None)
 }
 
-pub(super) fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
-    let message = format!("timed out waiting for the {verb} of {what} after {}", about(within));
+pub(super) fn timed_out(what: &str, command: &str, within: Duration) -> Result<Code, Failure> {
+    let message = format!("timed out waiting for the {command} of {what} after {}", about(within));
     Err(Failure::new(Code::TryAgain, message)
         .hint("the operation continues; check its progress with `woodward cluster status`"))
 }
 
 /// Prints the final message, or with `--json` the whole cluster status.
 pub fn print_result(
-    member: &mut Connection,
+    connection: &mut Connection,
     output: &OutputArgs,
     text: &str,
 ) -> Result<Code, Failure> {
     if output.json {
-        report::print(&as_json(member.refresh()?)?);
+        report::print(&as_json(connection.refresh()?)?);
     } else {
         report::print(&format!("{text}\n"));
     }
@@ -599,13 +646,13 @@ impl Progress {
             _ => {}
         }
         let node = part.node.as_deref().unwrap_or("no node");
-        let step = match part.phase.as_deref().filter(|_| part.node.is_some()) {
+        let step = match part.phase.as_deref() {
+            _ if part.node.is_none() => "on no node".to_owned(),
             Some("stopping") => format!("stopping on {node}"),
             Some("starting") => format!("starting on {node}"),
             Some("active") => format!("up on {node}"),
             Some(phase) => format!("{phase} on {node}"),
-            None if part.node.is_some() => format!("assigned to {node}"),
-            None => "on no node".to_owned(),
+            None => format!("assigned to {node}"),
         };
         if self.steps.last() == Some(&step) || (self.steps.is_empty() && up) {
             return;

@@ -55,18 +55,18 @@ pub struct FenceArgs {
 
 /// Runs `cluster pause`.
 pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.request.output.target)?;
+    let mut connection = Connection::find(&args.request.output.target)?;
     if args.on == "off" {
-        submit(&member, "maintenance", &[("on", Some("false"))], &None)?;
+        submit(&connection, "maintenance", &[("on", Some("false"))], &None)?;
         return print_result(
-            &mut member,
+            &mut connection,
             &args.request.output,
             "the pause has ended: automatic failover is active again",
         );
     }
     let lasts = args.lasts.as_millis().to_string();
-    submit(&member, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
-    let all = poll_until(&mut member, PROPAGATION_TIME, |cluster_status| {
+    submit(&connection, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
+    let all = poll_until(&mut connection, PROPAGATION_TIME, |cluster_status| {
         unpaused_nodes(cluster_status, args.lasts).is_empty().then_some(())
     })?;
     let mut text = format!(
@@ -74,10 +74,10 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
         compact(u64::try_from(args.lasts.as_millis()).unwrap_or(u64::MAX))
     );
     if all.is_none() {
-        let others = unpaused_nodes(member.refresh()?, args.lasts).join(", ");
+        let others = unpaused_nodes(connection.refresh()?, args.lasts).join(", ");
         text.push_str(&format!("\nthe pause does not apply to {others}, where services stop if etcd is lost: run `woodward upgrade` there"));
     }
-    print_result(&mut member, &args.request.output, &text)
+    print_result(&mut connection, &args.request.output, &text)
 }
 
 /// Returns the live nodes that run groups and whose lease time is shorter than `lasts`, so the
@@ -94,10 +94,10 @@ fn unpaused_nodes(cluster_status: &ClusterStatus, lasts: Duration) -> Vec<String
 
 /// Runs `cluster remove`.
 pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
-    let mut member = Connection::find(&args.output.target)?;
-    let node = member.resolve_node(&args.node)?;
-    submit(&member, "remove", &[("node", Some(&node))], &None)?;
-    let gone = poll_until(&mut member, PROPAGATION_TIME, |cluster_status| {
+    let mut connection = Connection::find(&args.output.target)?;
+    let node = connection.resolve_node(&args.node)?;
+    submit(&connection, "remove", &[("node", Some(&node))], &None)?;
+    let gone = poll_until(&mut connection, PROPAGATION_TIME, |cluster_status| {
         let known = cluster_status
             .node(&node)
             .is_some_and(|node| node.term.is_some() || node.drained.is_some());
@@ -107,14 +107,14 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
         Some(true) => ", but still appears in the status as long as a tree lists it in `nodes`",
         _ => "",
     };
-    print_result(&mut member, &args.output, &format!("{node} was removed{rest}"))
+    print_result(&mut connection, &args.output, &format!("{node} was removed{rest}"))
 }
 
 /// Runs `cluster fence --test`.
 pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
-    let member = Connection::find(&args.target)?;
-    let node = member.resolve_node(&args.node)?;
-    let Some(checks) = member.get(routes::test_fence_agents(&node))? else {
+    let connection = Connection::find(&args.target)?;
+    let node = connection.resolve_node(&args.node)?;
+    let Some(checks) = connection.get(routes::test_fence_agents(&node))? else {
         let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
         return Err(Failure::new(Code::Failed, message)
             .hint("check them with `crm_mon` or `stonith_admin --list=NODE`"));
@@ -122,7 +122,7 @@ pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     if checks.is_empty() {
         let message = format!(
             "cannot fence {node} from {}: no tree there names a fence agent for it",
-            member.status.node
+            connection.status.node
         );
         return Err(Failure::new(Code::Failed, message)
             .hint("add fencing = { command = [...] } to [failover]"));

@@ -18,11 +18,11 @@ use crate::util::report::{Code, Failure};
 /// Waits until the services of each group have stayed up on the node that it has `arrived` at, or
 /// until `end`. `action` completes the words "cannot".
 pub(super) fn await_services(
-    member: &Connection,
+    connection: &Connection,
     arrived: &[Part],
     action: &str,
     end: Time,
-    watch: &WaitMonitor,
+    monitor: &WaitMonitor,
 ) -> Result<(), Failure> {
     let began = clock::now();
     let mut open: Vec<&Part> = arrived.iter().collect();
@@ -33,12 +33,12 @@ pub(super) fn await_services(
 
     for () in attempts(POLL_INTERVAL, end.since(began)) {
         // Pacemaker's resource agent has judged the start already.
-        let Some(report) = member.get(routes::cluster())? else { return Ok(()) };
+        let Some(report) = connection.get(routes::cluster())? else { return Ok(()) };
         let is_overdue = clock::now() > began + VERDICT_DELAY;
 
         let mut pending = Vec::new();
         for part in open {
-            match judge(&report, part, is_overdue, watch) {
+            match judge(&report, part, is_overdue, monitor) {
                 Some(Ok(())) => {}
                 Some(Err(why)) => {
                     let now = report.status.group(&part.group).unwrap_or(part);
@@ -70,13 +70,13 @@ fn judge(
     report: &ClusterReport,
     arrived: &Part,
     is_overdue: bool,
-    watch: &WaitMonitor,
+    monitor: &WaitMonitor,
 ) -> Option<Result<(), String>> {
     let part = report.status.group(&arrived.group)?;
     let group = &part.group;
 
     if !is_settled(part) {
-        watch.waiting_for(describe_next_step(part));
+        monitor.waiting_for(describe_next_step(part));
         return None;
     }
     if part.epoch != arrived.epoch || part.phase.as_deref() != Some("active") {
@@ -84,7 +84,7 @@ fn judge(
     }
 
     let node = part.node.as_deref().unwrap_or_default();
-    watch.waiting_for(format!("the services of {group} to stay up on {node}"));
+    monitor.waiting_for(format!("the services of {group} to stay up on {node}"));
     let result = judge_start(report, part, is_overdue)?;
     Some(result.map_err(|why| format!("{group} is on {node}, but {why}")))
 }

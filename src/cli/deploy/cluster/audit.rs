@@ -69,11 +69,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
             found.iter().map(|audit| render(audit, error, clock::zone)).collect();
         report::print(&Style::for_stdout().for_locale(&pages.join("\n")));
     }
-    Ok(match () {
-        () if found.iter().any(|audit| !audit.overlaps.is_empty()) => Code::Failed,
-        () if found.iter().any(|audit| !audit.unproved.is_empty()) => Code::Unproved,
-        () => Code::Done,
-    })
+    if found.iter().any(|audit| !audit.overlaps.is_empty()) {
+        Ok(Code::Failed)
+    } else if found.iter().any(|audit| !audit.unproved.is_empty()) {
+        Ok(Code::Unproved)
+    } else {
+        Ok(Code::Done)
+    }
 }
 
 /// Reads the event logs that `args` names and merges them into one log per node.
@@ -194,7 +196,10 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         ("cause", "proved by handover: the previous owner stopped the group, then released it"),
     ];
     for (by, text) in kinds {
-        how.extend(Some(count(by)).filter(|n| *n > 0).map(|n| format!("{n} {text}")));
+        let n = count(by);
+        if n > 0 {
+            how.push(format!("{n} {text}"));
+        }
     }
 
     let gaps = audit.proofs.iter().filter(|proof| proof.by == "clocks").map(|proof| proof.gap);

@@ -37,12 +37,12 @@ fn own_groups(status: &ClusterStatus, groups: &[String], own: Option<&MoveReques
 
 /// Makes Ctrl-C cancel a handover of `groups` from the moment that it waits. Call this before the
 /// request.
-pub(super) fn expect_handover(member: &Connection, groups: &[String]) {
-    cancel_on_interrupt(member, &own_groups(&member.status, groups, None));
+pub(super) fn expect_handover(connection: &Connection, groups: &[String]) {
+    cancel_on_interrupt(connection, &own_groups(&connection.status, groups, None));
 }
 
-fn cancel_on_interrupt(member: &Connection, groups: &[String]) {
-    if let Backend::Woodward { endpoint, .. } = &member.backend {
+fn cancel_on_interrupt(connection: &Connection, groups: &[String]) {
+    if let Backend::Woodward { endpoint, .. } = &connection.backend {
         own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(groups.to_vec()));
     }
 }
@@ -50,22 +50,22 @@ fn cancel_on_interrupt(member: &Connection, groups: &[String]) {
 /// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover
 /// of `groups` unless another operator has requested it. Returns `None` if `within` passes first.
 pub(super) fn follow_handover<T>(
-    member: &mut Connection,
+    connection: &mut Connection,
     groups: &[String],
     requested: Requested,
     within: Duration,
     mut done: impl FnMut(&ClusterStatus) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
     let began = clock::now();
-    let is_woodward = matches!(member.backend, Backend::Woodward { .. });
+    let is_woodward = matches!(connection.backend, Backend::Woodward { .. });
     let mut answered_at = began;
     let mut known = None;
-    let mut wish = None;
-    let mut cancellable = own_groups(&member.status, groups, None);
+    let mut own_request = None;
+    let mut cancellable = own_groups(&connection.status, groups, None);
     let mut hint_at = is_woodward.then(|| began + REMOTE_HINT_DELAY);
 
     for () in attempts(POLL_INTERVAL, within) {
-        match member.refresh() {
+        match connection.refresh() {
             Ok(status) if is_woodward && status.is_unread() => {}
             Ok(status) => {
                 answered_at = clock::now();
@@ -78,15 +78,15 @@ pub(super) fn follow_handover<T>(
                     point_to_owner(status, groups);
                 }
 
-                if requested == Requested::ForGroup && wish.is_none() {
-                    wish = groups.iter().find_map(|group| status.group(group)?.wish.clone());
+                if requested == Requested::ForGroup && own_request.is_none() {
+                    own_request = groups.iter().find_map(|group| status.group(group)?.wish.clone());
                 }
-                let own = own_groups(status, groups, wish.as_ref());
+                let own = own_groups(status, groups, own_request.as_ref());
                 if own != cancellable {
-                    cancel_on_interrupt(member, &own);
+                    cancel_on_interrupt(connection, &own);
                     cancellable = own;
                 }
-                follow_wait(member, &cancellable, &mut known);
+                follow_wait(connection, &cancellable, &mut known);
             }
             Err(_) if is_woodward && clock::now() < answered_at + RECONNECT_TIMEOUT => {}
             Err(failure) => return Err(failure),
@@ -96,16 +96,16 @@ pub(super) fn follow_handover<T>(
 }
 
 /// Reports how the wait of a handover differs from the `known` one.
-fn follow_wait(member: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
-    let Backend::Woodward { client, endpoint } = &member.backend else { return };
+fn follow_wait(connection: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
+    let Backend::Woodward { client, endpoint } = &connection.backend else { return };
     // An older daemon has no such list.
     let Ok(waits) = client.call(endpoint, routes::waits()) else { return };
     let own = waits
         .into_iter()
         .find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
 
-    if let Some(wait) =
-        own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id))
+    if let Some(wait) = &own
+        && known.as_ref().is_none_or(|known| known.id != wait.id)
     {
         own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Reported(wait.id.clone()));
         print_stderr(waits::describe(wait, "").trim_end());

@@ -69,13 +69,15 @@ impl Membership {
             .iter()
             .find(|part| part.node.as_ref() == Some(&before.node) && before.is_up(part));
 
-        match own.filter(|_| term(now) != term(&self.0)) {
-            Some(part) => Err(failure(&format!(
+        if let Some(part) = own
+            && term(now) != term(&self.0)
+        {
+            return Err(failure(&format!(
                 "{} has lost its lease, which killed {}",
                 before.node, part.group
-            ))),
-            None => Ok(()),
+            )));
         }
+        Ok(())
     }
 }
 

@@ -47,7 +47,7 @@ pub(in crate::cli) use start_stop::start_unplaced_group;
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    verb: ClusterCommand,
+    command: ClusterCommand,
 }
 
 #[derive(clap::Subcommand)]
@@ -72,7 +72,7 @@ enum ClusterCommand {
 
 /// Runs the `woodward cluster` subcommand.
 pub fn run(args: Args) -> ExitCode {
-    report::end(match args.verb {
+    report::end(match args.command {
         ClusterCommand::Status(args) => status::run(&args),
         ClusterCommand::Why(args) => why::run(&args),
         ClusterCommand::WhatIf(args) => what_if::run(&args),
@@ -110,12 +110,12 @@ impl Connection {
     /// is none.
     fn find(target: &Target) -> Result<Connection, Failure> {
         Connection::find_daemon(target).or_else(|failure| {
-            let pacemaker = || {
-                let mut status = pacemaker::status::query()?;
-                pacemaker::status::add_scores(&mut status.groups);
-                Some(Connection { backend: Backend::Pacemaker { timeout: None }, status })
-            };
-            if target.has_explicit_socket() { None } else { pacemaker() }.ok_or(failure)
+            if target.has_explicit_socket() {
+                return Err(failure);
+            }
+            let mut status = pacemaker::status::query().ok_or(failure)?;
+            pacemaker::status::add_scores(&mut status.groups);
+            Ok(Connection { backend: Backend::Pacemaker { timeout: None }, status })
         })
     }
 
@@ -176,16 +176,16 @@ impl Connection {
     }
 
     /// Sends an operator's command, with its parameters, to the backend.
-    fn send_command(&self, verb: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
+    fn send_command(&self, command: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
         match &self.backend {
-            Backend::Woodward { client, endpoint } => {
-                client.call(endpoint, routes::cluster_command(verb, words)).map_err(explain_refusal)
-            }
+            Backend::Woodward { client, endpoint } => client
+                .call(endpoint, routes::cluster_command(command, words))
+                .map_err(explain_refusal),
             Backend::Pacemaker { timeout } => {
                 let get = |name: &str| {
                     words.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
                 };
-                pacemaker::commands::run_command(verb, &get, *timeout)
+                pacemaker::commands::run_command(command, &get, *timeout)
             }
         }
     }

@@ -12,7 +12,11 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 /// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone
 /// without etcd.
 pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
-    let report = (!path.contains('/')).then(|| cluster_report(client, endpoint)).flatten();
+    let is_whole_tree = !path.contains('/');
+    if !is_whole_tree {
+        return Ok(());
+    }
+    let report = cluster_report(client, endpoint);
     let Some(report) = report.filter(|report| report.is_cut_off) else { return Ok(()) };
     let Some(part) = report.status.group(path).filter(|part| !is_stopped(part)) else {
         return Ok(());

@@ -113,8 +113,11 @@ pub fn refuse_on_standby(
     paths: &[&str],
     lead: impl Fn(&str) -> String,
 ) -> Result<(), Failure> {
-    let endpoints = client.endpoints().iter().filter(|_| !paths.is_empty());
-    for status in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    for status in client.endpoints().iter().filter_map(|endpoint| cluster_status(client, endpoint))
+    {
         let found = paths.iter().find_map(|path| Some((path, remote_group_of(&status, path)?)));
         let Some((path, part)) = found else { continue };
         if status.is_unread() && part.epoch == 0 {

@@ -55,44 +55,48 @@ pub struct StartArgs {
 /// Runs `cluster stop`.
 pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let output = &args.request.output;
-    let watch = args.wait.start_wait(&format!("stop {}", args.group));
-    let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
-    let group = member.resolve_group(&args.group)?;
+    let monitor = args.wait.start_wait(&format!("stop {}", args.group));
+    let mut connection = Connection::find_for_waiting(&output.target, &args.wait)?;
+    let group = connection.resolve_group(&args.group)?;
 
-    if member.status.engine.is_none() && member.status.group(&group).is_some_and(is_retained) {
-        return print_result(&mut member, output, &format!("{group} is stopped already"));
-    }
-    if member.get(routes::cluster())?.is_some_and(|report| runs_here_without_etcd(&report, &group))
+    if connection.status.engine.is_none()
+        && connection.status.group(&group).is_some_and(is_retained)
     {
-        drop(watch);
+        return print_result(&mut connection, output, &format!("{group} is stopped already"));
+    }
+    if connection
+        .get(routes::cluster())?
+        .is_some_and(|report| runs_here_without_etcd(&report, &group))
+    {
+        drop(monitor);
         return stop_here(args, group);
     }
 
-    expect_handover(&member, std::slice::from_ref(&group));
+    expect_handover(&connection, std::slice::from_ref(&group));
     submit(
-        &member,
+        &connection,
         "stop",
         &[("group", Some(&group)), ("now", args.now.then_some("true"))],
         &args.request.message,
     )?;
-    member.report_busy_services(&watch);
+    connection.report_busy_services(&monitor);
     if args.wait.no_wait {
         return print_result(
-            &mut member,
+            &mut connection,
             output,
             &format!("{group}: stop requested; not waiting for it"),
         );
     }
 
     let part = follow_handover(
-        &mut member,
+        &mut connection,
         std::slice::from_ref(&group),
         Requested::ForGroup,
         args.wait.timeout,
         |status| {
             let part = status.group(&group)?;
             let node = part.node.as_deref().unwrap_or("its node");
-            watch.waiting_for(match part.waits {
+            monitor.waiting_for(match part.waits {
                 Some(_) if status.engine.is_some() && status.term.is_none() => {
                     "this node to have quorum".to_owned()
                 }
@@ -109,7 +113,9 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     )?;
 
     let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
-    if let Some((_, failure)) = split_failed_cleanup(&part.why).filter(|_| is_stopped(&part)) {
+    if let Some((_, failure)) = split_failed_cleanup(&part.why)
+        && is_stopped(&part)
+    {
         let node = part.from.as_deref().unwrap_or("its node");
         let message = format!(
             "cannot stop {group} cleanly: it is stopped, but its cleanup on {node} failed: {failure}"
@@ -121,7 +127,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     if is_stopped(&part) {
         let text =
             format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
-        return print_result(&mut member, output, &text);
+        return print_result(&mut connection, output, &text);
     }
 
     let Some(node) = &part.node else {
@@ -169,8 +175,8 @@ pub(in crate::cli) fn start_unplaced_group(
     group: &str,
     request: local::RequestArgs,
 ) -> Option<Result<Code, Failure>> {
-    let member = Connection::find_daemon(&request.target).ok()?;
-    let group = member
+    let connection = Connection::find_daemon(&request.target).ok()?;
+    let group = connection
         .status
         .group(group.trim_matches('/'))
         .filter(|part| part.node.is_none() || is_retained(part))?
@@ -186,29 +192,29 @@ pub(in crate::cli) fn start_unplaced_group(
 /// Waits for the verdict on the services of a group that is active. This node judges its own, which
 /// needs no etcd.
 fn check_services(
-    member: &Connection,
+    connection: &Connection,
     group: &str,
     end: Time,
-    watch: &WaitMonitor,
+    monitor: &WaitMonitor,
 ) -> Result<(), Failure> {
-    let Backend::Woodward { client, endpoint } = &member.backend else { return Ok(()) };
-    let Some(part) = member.status.group(group) else { return Ok(()) };
+    let Backend::Woodward { client, endpoint } = &connection.backend else { return Ok(()) };
+    let Some(part) = connection.status.group(group) else { return Ok(()) };
     let action = format!("start {group}");
-    if part.node.as_ref() != Some(&member.status.node) {
-        return await_services(member, std::slice::from_ref(part), &action, end, watch);
+    if part.node.as_ref() != Some(&connection.status.node) {
+        return await_services(connection, std::slice::from_ref(part), &action, end, monitor);
     }
 
     let terms = Terms { proof: Proof::Uptime, retries_within: Duration::ZERO };
     let has_left = || {
-        let now = member.get(routes::cluster_sheet()).ok().flatten();
+        let now = connection.get(routes::cluster_sheet()).ok().flatten();
         now.is_some_and(|status| status.group(group).is_some_and(|now| now.epoch != part.epoch))
     };
-    match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(watch), || {
+    match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(monitor), || {
         clock::now() >= end || has_left()
     })? {
         Waited::Failed(_, problem) => Err(problem.into()),
         Waited::Interrupted => {
-            await_services(member, std::slice::from_ref(part), &action, end, watch)
+            await_services(connection, std::slice::from_ref(part), &action, end, monitor)
         }
         Waited::Met => Ok(()),
     }
@@ -216,26 +222,29 @@ fn check_services(
 
 /// Runs `cluster start`.
 pub fn start(args: &StartArgs) -> Result<Code, Failure> {
-    let watch = args.wait.start_wait(&format!("start {}", args.group));
-    let mut member = Connection::find_for_waiting(&args.output.target, &args.wait)?;
-    let group = member.resolve_group(&args.group)?;
-    refuse_while_unfenced(&member.status, &format!("start {group}"))?;
+    let monitor = args.wait.start_wait(&format!("start {}", args.group));
+    let mut connection = Connection::find_for_waiting(&args.output.target, &args.wait)?;
+    let group = connection.resolve_group(&args.group)?;
+    refuse_while_unfenced(&connection.status, &format!("start {group}"))?;
 
     // A group that was stopped without etcd starts again in the same epoch.
-    let before =
-        member.status.group(&group).filter(|part| !is_retained(part)).map_or(0, |part| part.epoch);
-    submit(&member, "start", &[("group", Some(&group))], &None)?;
+    let before = connection
+        .status
+        .group(&group)
+        .filter(|part| !is_retained(part))
+        .map_or(0, |part| part.epoch);
+    submit(&connection, "start", &[("group", Some(&group))], &None)?;
     if args.wait.no_wait {
         let text = format!("{group}: start requested; not waiting for it");
-        return print_result(&mut member, &args.output, &text);
+        return print_result(&mut connection, &args.output, &text);
     }
 
     let mut progress = Progress::new(args.output.json);
     let asked = clock::now();
-    let outcome = poll_until(&mut member, args.wait.timeout, |status| {
+    let outcome = poll_until(&mut connection, args.wait.timeout, |status| {
         let part = status.group(&group)?;
         progress.update(part);
-        watch.waiting_for(match (&part.node, part.phase.as_deref()) {
+        monitor.waiting_for(match (&part.node, part.phase.as_deref()) {
             (Some(node), Some("active")) => format!("{group} to be up on {node}"),
             _ => describe_next_step(part),
         });
@@ -262,8 +271,8 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     match outcome {
         None => timed_out(&group, "start", args.wait.timeout),
         Some(Ok(text)) => {
-            check_services(&member, &group, asked + args.wait.timeout, &watch)?;
-            print_result(&mut member, &args.output, &text)
+            check_services(&connection, &group, asked + args.wait.timeout, &monitor)?;
+            print_result(&mut connection, &args.output, &text)
         }
         Some(Err(why)) => Err(Failure::new(Code::Failed, format!("cannot start {group}: {why}"))
             .hint(format!("woodward cluster why {group}"))),

@@ -25,9 +25,10 @@ pub struct Args {
 /// Runs `cluster status`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
-        let member = Connection::find(&args.target)?;
-        let report =
-            member.get(routes::cluster())?.unwrap_or_else(|| ClusterReport::from(member.status));
+        let connection = Connection::find(&args.target)?;
+        let report = connection
+            .get(routes::cluster())?
+            .unwrap_or_else(|| ClusterReport::from(connection.status));
         if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
     };
     if args.watch {

@@ -43,5 +43,7 @@ pub(super) fn warn_if_worse(before: &ClusterReport, current: impl Fn() -> Option
         }
     }
 
-    warnings.iter().for_each(print_stderr);
+    for warning in &warnings {
+        print_stderr(warning);
+    }
 }

@@ -34,21 +34,20 @@ enum Scenario {
 /// Runs `cluster what-if`, which changes nothing.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let Scenario::Kill { nodes, json, target } = &args.what;
-    let member = Connection::find(target)?;
+    let connection = Connection::find(target)?;
     let nodes =
-        nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
-    let forecasts = match member.get(routes::foresee(&nodes))? {
-        Some(forecasts) => forecasts,
-        None => {
-            crate::tools::pacemaker::status::preview(&member.status, &nodes).map_err(|why| {
-                Failure::new(Code::Failed, format!("cannot predict the outcome: {why}"))
-            })?
-        }
-    };
+        nodes.iter().map(|node| connection.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
+    let forecasts =
+        match connection.get(routes::foresee(&nodes))? {
+            Some(forecasts) => forecasts,
+            None => crate::tools::pacemaker::status::preview(&connection.status, &nodes).map_err(
+                |why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")),
+            )?,
+        };
     let text = if *json {
         as_json(&forecasts)?
     } else {
-        page(&member.status, &nodes, &forecasts, Style::for_stdout())
+        page(&connection.status, &nodes, &forecasts, Style::for_stdout())
     };
     report::print(&text);
     Ok(Code::Done)

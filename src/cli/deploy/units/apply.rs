@@ -57,7 +57,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     let update = Update::prepare(&args.asked, &args.dropped, &mut place, false)?;
     let Update { rendered, files, steps, .. } = &update;
-    rendered.warnings.iter().for_each(print_stderr);
+    for warning in &rendered.warnings {
+        print_stderr(warning);
+    }
     if let Some(refused) = strict_failure(rendered, update.asked.strict) {
         Report::new(rendered).print(rendered, false)?;
         return Err(refused);
@@ -79,10 +81,12 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let extent = if args.now { Extent::StoppedTree } else { Extent::Running };
     let mut change = Change::predict(update.request(extent))?;
     let plan = change.format(args.json)?;
-    let heard = args.dry_run || print_plan(&plan);
-    if args.dry_run {
+    let is_plan_printed = if args.dry_run {
         report::print(&plan);
-    }
+        true
+    } else {
+        print_plan(&plan)
+    };
 
     check_name_conflicts(rendered, None, &dir, steps)?;
     check_ownership(&dir, steps, args.force)?;
@@ -110,7 +114,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
 
     change.finish(&wait)?;
-    Ok(if heard { Code::Done } else { Code::Failed })
+    Ok(if is_plan_printed { Code::Done } else { Code::Failed })
 }
 
 /// Prints the plan. A closed pipe (`| head -1`) is ignored, so that the apply still runs. Returns

@@ -38,23 +38,22 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if out.is_empty() { Code::Done } else { Code::Failed })
 }
 
-/// Returns the diff of one file. `there` is its current text.
-fn diff_file(dir: &Path, step: &Step, there: &str, file: Option<&File>, style: Style) -> String {
+/// Returns the diff between the `current` text of a file and the generated one.
+fn diff_file(dir: &Path, step: &Step, current: &str, file: Option<&File>, style: Style) -> String {
     let path = dir.join(&step.name).display().to_string();
     let mut out = String::new();
     if let Some(hands_off) = &step.hands_off {
         out += &format!("# {path}: {}\n", describe_conflict(hands_off));
     }
-    let shall = file.map(|file| file.text.as_str()).unwrap_or_default();
-    if there == shall {
+    let wanted = file.map(|file| file.text.as_str()).unwrap_or_default();
+    if current == wanted {
         let mode = file.map(|file| file.mode).unwrap_or_default();
         return out + &format!("# {path}: permissions become {mode:04o}\n");
     }
     let from = if step.what == What::New { "/dev/null" } else { &path };
     let to = if step.what == What::Removed { "/dev/null" } else { &path };
     out += &format!("--- {from}\n+++ {to}\n");
-    let (there, shall) = (without_hash(there), without_hash(shall));
-    out += &hunks(&there, &shall, style);
+    out += &hunks(&without_hash(current), &without_hash(wanted), style);
     out
 }
 

@@ -63,7 +63,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
 
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) else {
+    let destination = if args.dry_run { None } else { args.output.as_ref() };
+    let Some(dir) = destination else {
         if args.json {
             report.add_texts(&files);
         }

@@ -76,9 +76,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     let extent = if args.now { Extent::StoppedServices } else { Extent::FilesOnly };
     let mut change =
-        manager.is_running().then(|| Change::predict(update.request(extent))).transpose()?;
-    let plan = change.as_ref().filter(|change| change.affects_running_tree());
-    let plan = plan.map(|change| change.format(false)).transpose()?;
+        if manager.is_running() { Some(Change::predict(update.request(extent))?) } else { None };
+    let plan = match &change {
+        Some(change) if change.affects_running_tree() => Some(change.format(false)?),
+        _ => None,
+    };
 
     let ends = units_to_disable(&place, steps);
     let after = place.manifest().clone().with(tree, &rendered.options, files);
@@ -88,7 +90,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let both = fresh.iter().map(|name| (*name).to_owned()).chain(unset.clone()).collect();
     let after = after.with_unset(tree, both);
     place.apply_steps(tree, after, files, steps, || {
-        change.iter_mut().try_for_each(|change| change.begin(&wait))?;
+        if let Some(change) = &mut change {
+            change.begin(&wait)?;
+        }
         manager.disable(ends.iter().copied())
     })?;
     report.mark_written();
@@ -114,7 +118,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         None => {}
     }
 
-    let started = change.iter_mut().try_for_each(|change| change.finish(&wait));
+    let started = match &mut change {
+        Some(change) => change.finish(&wait),
+        None => Ok(()),
+    };
     // The JSON report follows the start, because it goes to standard output, and a closed pipe ends
     // the program.
     if args.json {

@@ -40,7 +40,7 @@ use crate::util::report;
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    verb: UnitsCommand,
+    command: UnitsCommand,
 }
 
 #[derive(Subcommand)]
@@ -149,11 +149,11 @@ impl UnitsCommand {
 
 /// Runs the selected `units` subcommand.
 pub fn run(args: Args) -> ExitCode {
-    if args.verb.runs_as_root_beside_service() {
+    if args.command.runs_as_root_beside_service() {
         root_environment::discard_service_variables();
     }
 
-    report::end(match args.verb {
+    report::end(match args.command {
         UnitsCommand::Generate(args) => generate::run(&args),
         UnitsCommand::Apply(args) => apply::run(&args),
         UnitsCommand::Explain(args) => explain::run(&args),

@@ -34,7 +34,10 @@ impl RenderArgs {
     ) -> Result<RenderArgs, Failure> {
         let tree = self.tree_id().filter(|id| place.manifest().trees.contains_key(id));
         let tree = if tree.is_some() || may_be_new { tree } else { self.find_by_file(place)? };
-        let Some(tree) = tree.filter(|_| !dropped.reset_options) else { return Ok(self.clone()) };
+        let tree = match tree {
+            Some(tree) if !dropped.reset_options => tree,
+            _ => return Ok(self.clone()),
+        };
 
         let mut kept = place.options(&tree).cloned().unwrap_or_else(|| self.recover(place, &tree));
         kept.vars.retain(|(name, _)| !dropped.unset.contains(name));
@@ -59,10 +62,12 @@ impl RenderArgs {
         let mut found = Vec::new();
         for (id, owned) in &place.manifest().trees {
             let is_same_file = Path::new(&owned.source).file_name() == self.tree.file_name();
-            let kept = place.options(id).filter(|_| is_same_file);
-            found.extend(
-                kept.and_then(|kept| self.merged_with(kept).tree_id()).filter(|found| found == id),
-            );
+            if let Some(kept) = place.options(id)
+                && is_same_file
+                && self.merged_with(kept).tree_id().as_ref() == Some(id)
+            {
+                found.push(id.clone());
+            }
         }
 
         if found.len() > 1 {

@@ -62,8 +62,12 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
         file.text = plain::text::format(unit);
     }
 
-    if let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) {
-        if let Some(hidden) = hidden_units(&rendered, dir).first().filter(|_| !args.force) {
+    if let Some(dir) = &args.output
+        && !args.dry_run
+    {
+        if let Some(hidden) = hidden_units(&rendered, dir).first()
+            && !args.force
+        {
             let error = format!(
                 "cannot export {}: its units would hide {}",
                 plan.tree.id,

@@ -160,7 +160,9 @@ impl RenderArgs {
             how.files = how.files.hashing(Hashing::Lenient);
         }
         let (reading, mut plan, keys) = read_tree_with_keys(&self.tree, &how)?;
-        plan.workers.iter_mut().for_each(add_digest_variable);
+        for worker in &mut plan.workers {
+            add_digest_variable(worker);
+        }
         packaged.mark(&mut plan.workers);
 
         let mut options = self.render_options(how);

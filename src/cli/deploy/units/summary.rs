@@ -217,7 +217,9 @@ impl Report {
 
     /// Prints the warnings about the tree, then the report.
     pub fn print(&self, rendered: &Rendered, json: bool) -> Result<(), Failure> {
-        rendered.warnings.iter().for_each(print_stderr);
+        for warning in &rendered.warnings {
+            print_stderr(warning);
+        }
         if !json {
             print_stderr_raw(self.text());
             return Ok(());

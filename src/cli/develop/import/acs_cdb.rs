@@ -84,7 +84,7 @@ fn parse_host(text: &str) -> Result<(Option<String>, String), String> {
 
 pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
     let input = read_input(args)?;
-    let there = match &args.output {
+    let existing = match &args.output {
         Some(dir) => read_existing_trees(dir)?,
         None => BTreeMap::new(),
     };
@@ -95,7 +95,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         hosts: args.hosts.clone(),
         etcd: args.etcd,
         here: tree::Options::of_this_process().host,
-        there: there.clone(),
+        there: existing.clone(),
     };
     let import = acs::import(&input, &options).map_err(|diagnostics| {
         report::print(
@@ -119,7 +119,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         return Ok(Code::Done);
     };
 
-    let changes = Changes::compare(dir, &import.trees, &there);
+    let changes = Changes::compare(dir, &import.trees, &existing);
     let text = text + &changes.text();
     if args.check || args.dry_run {
         report::print(&text);
@@ -127,7 +127,9 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         return Ok(if differs { Code::Failed } else { Code::Done });
     }
 
-    if let Some(file) = changes.edited_manually.first().filter(|_| !args.force) {
+    if let Some(file) = changes.edited_manually.first()
+        && !args.force
+    {
         report::print(&text);
         let message =
             format!("cannot write {}: it was edited manually; nothing was written", file.display());
@@ -139,7 +141,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Failed, message).hint(hint));
     }
 
-    let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
+    let trees = import.trees.iter().filter(|(host, text)| existing.get(*host) != Some(*text));
     // Write the files before printing, because a closed output pipe terminates the program.
     let written =
         write_scripts(&changes.scripts).and_then(|()| write_trees(dir, &trees.collect::<Vec<_>>()));
@@ -190,7 +192,7 @@ impl Changes {
     fn compare(
         dir: &Path,
         trees: &BTreeMap<String, String>,
-        there: &BTreeMap<String, String>,
+        existing: &BTreeMap<String, String>,
     ) -> Changes {
         let mut changes = Changes::default();
         for (host, new) in trees {
@@ -198,7 +200,7 @@ impl Changes {
 
             let file = dir.join(host).join(TREE_FILE);
             let name = file.display();
-            let Some(old) = there.get(host) else {
+            let Some(old) = existing.get(host) else {
                 changes.lines.push(format!("{name}: new"));
                 continue;
             };
@@ -225,7 +227,7 @@ impl Changes {
         // The nodes of a failover group have links to the tree of their virtual host.
         let resolved = |host: &String| input::resolved(&dir.join(host).join(TREE_FILE));
         let in_use: Vec<PathBuf> = trees.keys().map(resolved).collect();
-        for (host, old) in there.iter().filter(|(host, _)| !trees.contains_key(*host)) {
+        for (host, old) in existing.iter().filter(|(host, _)| !trees.contains_key(*host)) {
             if acs::hand(old) != Hand::Foreign && !in_use.contains(&resolved(host)) {
                 let file = dir.join(host).join(TREE_FILE);
                 changes
@@ -281,10 +283,10 @@ impl Changes {
 
 /// Reads the trees that are already in the directory, keyed by host.
 fn read_existing_trees(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
-    let mut there = BTreeMap::new();
+    let mut existing = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(there),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(existing),
         Err(error) => return Err(io_failure("read", dir, &error)),
     };
     for entry in entries {
@@ -293,7 +295,7 @@ fn read_existing_trees(dir: &Path) -> Result<BTreeMap<String, String>, Failure> 
         match input::read(&file) {
             Ok(bytes) => {
                 let text = String::from_utf8_lossy(&bytes).into_owned();
-                there.insert(host.to_string_lossy().into_owned(), text);
+                existing.insert(host.to_string_lossy().into_owned(), text);
             }
             Err(error)
                 if matches!(
@@ -303,7 +305,7 @@ fn read_existing_trees(dir: &Path) -> Result<BTreeMap<String, String>, Failure> 
             Err(error) => return Err(io_failure("read", &file, &error)),
         }
     }
-    Ok(there)
+    Ok(existing)
 }
 
 /// Writes all trees to temporary files, then renames them into place. So a reader never sees a
@@ -340,9 +342,10 @@ fn write_scripts(scripts: &[(PathBuf, &str)]) -> Result<(), Failure> {
         let access = Access::Exact(if text.starts_with("#!") { 0o755 } else { 0o644 });
         Staged::write(&file.with_extension("new"), file, text.as_bytes(), &access)?.commit()
     };
-    scripts.iter().try_for_each(|(file, text)| {
-        write(file, text).map_err(|error| io_failure("write", file, &error))
-    })
+    for (file, text) in scripts {
+        write(file, text).map_err(|error| io_failure("write", file, &error))?;
+    }
+    Ok(())
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {

@@ -239,11 +239,8 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<Obst
 fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
     let cannot = |why: &dyn std::fmt::Display| format!("cannot write {}: {why}", output.display());
     // A pipe or a device has no content to lose, and reading from it could block.
-    let old = fs::metadata(output)
-        .is_ok_and(|there| there.is_file())
-        .then(|| fs::read(output).ok())
-        .flatten();
-    if old.is_some_and(|old| old != text.as_bytes()) && !force {
+    let is_regular = fs::metadata(output).is_ok_and(|there| there.is_file());
+    if is_regular && fs::read(output).is_ok_and(|old| old != text.as_bytes()) && !force {
         return Err(Failure::new(
             Code::Failed,
             cannot(&"it already exists with different content"),
@@ -265,13 +262,15 @@ pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> 
     let new = atomic_file::hidden_temporary(&file);
     let access = Access::Masked(mode).unless_existing(&file);
     let is_regular = fs::metadata(&file).ok().is_none_or(|there| there.is_file());
-    match is_regular.then(|| Staged::write(&new, &file, text.as_bytes(), &access)) {
-        Some(Ok(staged)) => staged.commit(),
-        Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-        // Write in place to a pipe, a device, or a file in a directory that this user cannot write
-        // to.
-        _ => open(&file)?.write_all(text.as_bytes()),
+    if is_regular {
+        match Staged::write(&new, &file, text.as_bytes(), &access) {
+            Ok(staged) => return staged.commit(),
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
+            Err(_) => {}
+        }
     }
+    // Write in place to a pipe, a device, or a file in a directory that this user cannot write to.
+    open(&file)?.write_all(text.as_bytes())
 }
 
 #[cfg(test)]

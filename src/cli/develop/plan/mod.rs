@@ -81,10 +81,10 @@ fn resolve_path<'k>(keys: &'k TreeKeys, asked: &str) -> Result<&'k str, Failure>
         [path] => Ok(path),
         [] => {
             let failure = Failure::usage(format!("cannot show {asked}: the tree has no such path"));
-            let near = resolve::nearest(asked, keys.paths());
-            Err(near
-                .map(|near| failure.clone().hint(format!("did you mean {near}?")))
-                .unwrap_or(failure))
+            Err(match resolve::nearest(asked, keys.paths()) {
+                Some(near) => failure.hint(format!("did you mean {near}?")),
+                None => failure,
+            })
         }
         _ => {
             let message = format!(

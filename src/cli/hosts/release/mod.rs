@@ -170,7 +170,7 @@ impl<'l> Release<'l> {
         let replaced = self.changes.get(&content(now))?;
 
         let is_of_other_rollout = now.rollout.is_some() && !self.owns(now);
-        let why = match way_back(ledger).filter(|target| target.digest != now.digest) {
+        let why = match rollback_target(ledger).filter(|target| target.digest != now.digest) {
             _ if is_of_other_rollout => "it got that from an earlier rollout",
             Some(target) if replaced.contains(&Some(target.digest.as_str())) => {
                 return Some(RollbackAction::Back(Some(target.number)));
@@ -224,7 +224,7 @@ pub(super) fn current(ledger: &[Revision]) -> Option<&Revision> {
 }
 
 /// Returns the revision that `rollback` on the host itself would restore.
-pub(super) fn way_back(ledger: &[Revision]) -> Option<&Revision> {
+pub(super) fn rollback_target(ledger: &[Revision]) -> Option<&Revision> {
     let current = current(ledger)?;
     match current.rollback_to {
         Some(source) => ledger.iter().find(|revision| revision.number == source).or(Some(current)),

@@ -20,7 +20,8 @@ pub(super) fn missed_lines<'l>(
         let Some(last) = latest.get(&key(line)) else { continue };
         if is_same_line(line, last) {
             // A line that was incomplete when it was shown is shown again.
-            first_by_number.insert(key(line), at + usize::from(line.text == last.text));
+            let first = if line.text == last.text { at + 1 } else { at };
+            first_by_number.insert(key(line), first);
         }
         if seems_shown(line, last) {
             first_by_time.insert(key(line), at + 1);

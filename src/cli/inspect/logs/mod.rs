@@ -16,6 +16,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::events::read_history;
 use super::successor::{Followed, connection_closed};
+use crate::control::client::routes::Route;
 use crate::control::client::{Client, encode, routes};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
@@ -133,7 +134,7 @@ fn from_daemons(
     queries: &[Query<'_>],
     others: OtherSources,
 ) -> Result<(), Failure> {
-    let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
+    let followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
     let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
     let has_others = !others.cursors.is_empty();
     let mut printer = Printer::new(args.json, if has_others { &[] } else { &paths });
@@ -143,16 +144,13 @@ fn from_daemons(
     let needs_all = filter.is_set()
         || args.follow
         || queries.iter().any(|(_, paths)| path_list(paths).is_none());
-    let lines = |paths: &[String], count| {
-        routes::logs(&path_list(paths).unwrap_or_default()).with("n", count)
-    };
     let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
-        client.call(endpoint, lines(paths, if needs_all { ALL_LINES } else { most }))
+        client.call(endpoint, last_lines(paths, if needs_all { ALL_LINES } else { most }))
     })?;
 
     let mut memory: Vec<Line> =
         answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
-    let mut seen: HashMap<StreamKey, Line> =
+    let seen: HashMap<StreamKey, Line> =
         memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
     memory.stable_sort_by_key(|line| line.at);
@@ -204,19 +202,32 @@ fn from_daemons(
         std::thread::spawn(follow);
     }
 
-    let mut show = |line: &Line| {
+    let show = |line: &Line| {
         if paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
             printer.line(line);
             printer.flush();
         }
     };
+    follow_daemons(args, filter, client, queries, followed, seen, show)
+}
 
+/// Passes the new lines of the daemons and of their successors to `show`. `seen` has the last old
+/// line of each stream.
+fn follow_daemons(
+    args: &Args,
+    filter: &Filter,
+    client: &Client,
+    queries: &[Query<'_>],
+    mut followed: Followed<'_>,
+    mut seen: HashMap<StreamKey, Line>,
+    mut show: impl FnMut(&Line),
+) -> Result<(), Failure> {
     loop {
         // The stream begins with the lines in memory, so nothing that arrived in the meantime is
         // missed.
         let requests = queries
             .iter()
-            .map(|(endpoint, paths)| (*endpoint, lines(paths, ALL_LINES).following()));
+            .map(|(endpoint, paths)| (*endpoint, last_lines(paths, ALL_LINES).following()));
         let mut latest = seen.clone();
         let closed = client.stream_for(filter.time_to_follow(), requests.collect(), &mut |text| {
             match serde_json::from_str::<Line>(text) {
@@ -247,7 +258,7 @@ fn from_daemons(
             }
             let answers = queries
                 .iter()
-                .map(|(endpoint, selected)| client.call(endpoint, lines(selected, ALL_LINES)));
+                .map(|(endpoint, selected)| client.call(endpoint, last_lines(selected, ALL_LINES)));
             match answers.collect() {
                 Ok(answers) => break answers,
                 Err(problem) => last_error = Some(problem),
@@ -256,10 +267,17 @@ fn from_daemons(
 
         seen.clear();
         for lines in answers {
-            missed_lines(&lines, &latest).for_each(&mut show);
+            for line in missed_lines(&lines, &latest) {
+                show(line);
+            }
             seen.extend(lines.into_iter().map(|line| (key(&line), line)));
         }
     }
+}
+
+/// Returns the request for the last `count` lines of `paths`.
+fn last_lines(paths: &[String], count: usize) -> Route<Vec<Line>> {
+    routes::logs(&path_list(paths).unwrap_or_default()).with("n", count)
 }
 
 /// Joins paths for a request, unless there are too many.

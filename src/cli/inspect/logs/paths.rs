@@ -116,7 +116,10 @@ impl Scope<'_> {
                 })?;
                 let query =
                     queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
-                found = query.map(|(_, paths)| paths.push(path)).is_some();
+                if let Some((_, paths)) = query {
+                    paths.push(path);
+                    found = true;
+                }
             }
 
             if !found {

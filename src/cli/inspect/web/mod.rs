@@ -65,15 +65,16 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn web(mut args: Args) -> Result<Code, Failure> {
-    args.set.extend(args.listen.take().map(|listen| ("web_listen".to_owned(), listen)));
+    if let Some(listen) = args.listen.take() {
+        args.set.push(("web_listen".to_owned(), listen));
+    }
     let loaded = settings::load(&args.set).map_err(cannot_read_settings)?;
     for doubt in &loaded.doubtful {
         report::print_stderr(format_args!("warning: {doubt}"));
     }
     let settings = loaded.settings;
-    let file = Some(settings.web_accounts.clone()).filter(|file| !file.as_os_str().is_empty());
-    let named = file.is_some();
-    let file = file.unwrap_or_else(accounts::usual);
+    let named = !settings.web_accounts.as_os_str().is_empty();
+    let file = if named { settings.web_accounts.clone() } else { accounts::usual() };
     if args.list_users || args.add_user.is_some() || args.remove_user.is_some() {
         return users::manage(&args, &file);
     }

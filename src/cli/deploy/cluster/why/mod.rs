@@ -42,10 +42,10 @@ struct Explanation<'a> {
 
 /// Runs `cluster why`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let member = Connection::find(&args.target)?;
-    let group = member.resolve_group(&args.group)?;
-    let facts = steady(member.get(routes::events(""))?.unwrap_or_default());
-    let Some(part) = member.status.group(&group) else {
+    let connection = Connection::find(&args.target)?;
+    let group = connection.resolve_group(&args.group)?;
+    let facts = steady(connection.get(routes::events(""))?.unwrap_or_default());
+    let Some(part) = connection.status.group(&group) else {
         return Err(Failure::usage(format!(
             "cannot find {group}: there is no group with that name"
         )));
@@ -54,7 +54,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let text = if args.json {
         as_json(&Explanation { group: part, facts: &facts, earlier: &earlier })?
     } else {
-        page(&member.status, part, &facts, &earlier, clock::zone, Style::for_stdout())
+        page(&connection.status, part, &facts, &earlier, clock::zone, Style::for_stdout())
     };
     report::print(&text);
     Ok(Code::Done)

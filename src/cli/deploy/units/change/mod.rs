@@ -175,8 +175,10 @@ impl<'r> Change<'r> {
         self.leave_disabled_down();
         self.stages = self.plan_stages();
 
-        for fate in self.forecast.fates.iter_mut().filter(|fate| outdated.contains(&fate.unit)) {
-            if let Because::Keys(keys) = &mut fate.because {
+        for change in
+            self.forecast.fates.iter_mut().filter(|change| outdated.contains(&change.unit))
+        {
+            if let Because::Keys(keys) = &mut change.because {
                 keys.push("the content of EnvironmentFile".to_owned());
             }
         }
@@ -195,7 +197,9 @@ impl<'r> Change<'r> {
         let is_disabled = |unit: &str| {
             path_of(unit).is_some_and(|path| paths.iter().any(|above| is_within(&path, above)))
         };
-        self.forecast.fates.retain(|fate| fate.what != What::Start || !is_disabled(&fate.unit));
+        self.forecast
+            .fates
+            .retain(|change| change.what != What::Start || !is_disabled(&change.unit));
     }
 
     fn forecast_with(&self, marked: &Names, wanted: &Names) -> Forecast {
@@ -205,7 +209,7 @@ impl<'r> Change<'r> {
     /// Returns the running supervised units whose daemons have to apply the tree file.
     fn find_supervised(&self) -> Result<Vec<Supervised>, Failure> {
         let restarts = self.forecast.of(What::Restart);
-        let is_alone = self.forecast.fates.iter().all(|fate| fate.what == What::Reread);
+        let is_alone = self.forecast.fates.iter().all(|change| change.what == What::Reread);
 
         let mut found = Vec::new();
         for name in &self.active {
@@ -232,8 +236,8 @@ impl<'r> Change<'r> {
             .forecast
             .fates
             .iter()
-            .filter(|fate| matches!(fate.what, What::Start | What::Restart));
-        fates.map(|fate| fate.unit.clone()).collect()
+            .filter(|change| matches!(change.what, What::Start | What::Restart));
+        fates.map(|change| change.unit.clone()).collect()
     }
 
     fn state_before(&self, path: &str) -> Option<State> {

@@ -58,13 +58,13 @@ impl Change<'_> {
             let is_retried = is_concerned || retries_all && child.is_some_and(should_be_retried);
             let entry = node.started_through.as_ref().unwrap_or(&node.unit);
 
+            let is_inactive = !self.active.contains(entry);
+            let starts_tree = node.is_root() && is_inactive && extent > Extent::Running;
+            let has_pending_start = self.progress.unstarted.contains(entry) && is_inactive;
+
+            // The first arm that matches decides.
             let starts = match state {
-                _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => {
-                    true
-                }
-                _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => {
-                    true
-                }
+                _ if starts_tree || has_pending_start => true,
                 State::Stopped if self.was_ended_by_release(node) => true,
                 State::Stopped => match child.and_then(ChildState::cause) {
                     Some(Cause::StartFailed { .. }) => is_retried,
@@ -154,7 +154,9 @@ impl Change<'_> {
                     || units.get(path).is_some_and(|unit| recovery.units.contains(*unit))
             };
             if self.chain_of_waits(path).iter().skip(1).any(starts) {
-                recovery.units.extend(units.get(path.as_str()).map(|unit| (*unit).clone()));
+                if let Some(&unit) = units.get(path.as_str()) {
+                    recovery.units.insert(unit.clone());
+                }
                 recovery.awaited.insert(path.clone());
             }
         }

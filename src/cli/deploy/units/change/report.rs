@@ -30,15 +30,15 @@ impl Change<'_> {
             out += &format!(", {} deploy", deploys.len());
         }
 
-        let is_covered = |fate: &UnitChange| {
-            fate.what == What::Reread && deploys.iter().any(|row| row.unit == fate.unit)
+        let is_covered = |change: &UnitChange| {
+            change.what == What::Reread && deploys.iter().any(|row| row.unit == change.unit)
         };
         let mut rows: Vec<ChangeRow> = self
             .forecast
             .fates
             .iter()
-            .filter(|fate| !is_covered(fate))
-            .map(|fate| self.row(fate))
+            .filter(|change| !is_covered(change))
+            .map(|change| self.row(change))
             .collect();
         rows.extend(deploys);
         if json {
@@ -92,52 +92,58 @@ impl Change<'_> {
 
     /// Returns whether a running service has changed `keys` that systemd uses only when it starts
     /// the service.
-    fn awaits_restart(&self, fate: &UnitChange, keys: &[String]) -> bool {
+    fn awaits_restart(&self, change: &UnitChange, keys: &[String]) -> bool {
         // These helpers only decide about a start, so a running service does not miss them.
         let is_admission =
             |line: &str| [" units admit ", " units claim "].iter().any(|call| line.contains(call));
         let commands = |model: &Model, key: &str| -> Vec<String> {
             let lines =
-                model.unit(&fate.unit).into_iter().flat_map(|unit| unit.all("Service", key));
+                model.unit(&change.unit).into_iter().flat_map(|unit| unit.all("Service", key));
             lines.map(|line| line.value.clone()).filter(|line| !is_admission(line)).collect()
         };
         let has_changed =
             |key: &str| commands(&self.old.model, key) != commands(&self.new.model, key);
 
-        fate.what == What::Reread
-            && self.active.contains(&fate.unit)
+        change.what == What::Reread
+            && self.active.contains(&change.unit)
             && keys.iter().any(|key| {
                 matches!(key.as_str(), "ExecStartPre" | "ExecStartPost") && has_changed(key)
             })
     }
 
-    fn row(&self, fate: &UnitChange) -> ChangeRow {
-        let what = match fate.what {
+    fn row(&self, change: &UnitChange) -> ChangeRow {
+        let what = match change.what {
             What::Stop => "stops",
             What::Restart => "restarts",
             What::Start => "starts",
             What::Reread => "goes on",
         };
 
-        let mut because = match &fate.because {
-            Because::Keys(keys) if keys.is_empty() && self.recovery.units.contains(&fate.unit) => {
+        let mut because = match &change.because {
+            Because::Keys(keys)
+                if keys.is_empty() && self.recovery.units.contains(&change.unit) =>
+            {
                 "it has not come up".to_owned()
             }
             Because::Keys(keys) if keys.is_empty() => {
                 "a restart from an earlier apply is still pending".to_owned()
             }
-            Because::Keys(keys) if self.awaits_restart(fate, keys) => {
-                format!("{}: not in effect until systemctl restart {}", keys.join(", "), fate.unit)
+            Because::Keys(keys) if self.awaits_restart(change, keys) => {
+                format!(
+                    "{}: not in effect until systemctl restart {}",
+                    keys.join(", "),
+                    change.unit
+                )
             }
             Because::Keys(keys) => {
                 // Two sections can have a key of the same name.
                 let mut seen = BTreeSet::new();
                 let names =
-                    keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key));
+                    keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(change, key));
                 let keys: Vec<&str> = names.filter(|name| seen.insert(*name)).collect();
                 format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })
             }
-            Because::Follows { unit, key } if fate.what == What::Start => {
+            Because::Follows { unit, key } if change.what == What::Start => {
                 format!("{unit} {} it", key.to_lowercase())
             }
             Because::Follows { unit, key } => format!("{key}={unit}"),
@@ -146,20 +152,20 @@ impl Change<'_> {
             Because::Wanted => "it is not running".to_owned(),
         };
 
-        if self.stages.iter().skip(1).any(|stage| stage.contains(&fate.unit)) {
+        if self.stages.iter().skip(1).any(|stage| stage.contains(&change.unit)) {
             because += "; in a later step";
         }
-        if self.stages.iter().any(|stage| stage.rounds.len() > 1 && stage.rolls(&fate.unit)) {
+        if self.stages.iter().any(|stage| stage.rounds.len() > 1 && stage.rolls(&change.unit)) {
             because += "; one at a time";
         }
-        ChangeRow { unit: fate.unit.clone(), what, because }
+        ChangeRow { unit: change.unit.clone(), what, because }
     }
 
     /// Returns the name under which a changed key is shown.
-    fn name_of<'k>(&self, fate: &UnitChange, key: &'k str) -> &'k str {
+    fn name_of<'k>(&self, change: &UnitChange, key: &'k str) -> &'k str {
         let differs = |variable: &str| {
             let [old, new] = [&self.old, &self.new].map(|tree| {
-                let words = tree.model.unit(&fate.unit)?.words("Service", "Environment");
+                let words = tree.model.unit(&change.unit)?.words("Service", "Environment");
                 words.into_iter().map(|(_, word)| word.text).find(|word| word.starts_with(variable))
             });
             old != new

@@ -123,8 +123,8 @@ impl Change<'_> {
     }
 
     fn failure(&self, unmet: &Unmet) -> Failure {
-        if let Some(unit) =
-            self.new.unit_of(&unmet.cause.path).filter(|_| unmet.cause.state != State::Stopped)
+        if let Some(unit) = self.new.unit_of(&unmet.cause.path)
+            && unmet.cause.state != State::Stopped
         {
             self.print_journal(unit);
         }

@@ -38,7 +38,9 @@ impl Change<'_> {
             let drop_in = self.drop_in(timer);
             boot_unit::remove(&drop_in)?;
             // The directory stays if it has other drop-ins.
-            let _ = drop_in.parent().map(fs::remove_dir);
+            if let Some(directory) = drop_in.parent() {
+                let _ = fs::remove_dir(directory);
+            }
 
             if self
                 .new
