@@ -42,7 +42,9 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
 /// Sets up the valid channels for a process that is not a daemon, and reports the others on
 /// standard error.
 pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {
-    disable_invalid(settings).iter().for_each(print_stderr);
+    for why in disable_invalid(settings) {
+        print_stderr(why);
+    }
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
 
     Alerter::new(alert_settings(settings, settings.node(&host)), None).map_err(print_stderr).ok()
@@ -67,7 +69,7 @@ fn dead_man(settings: &Settings) -> Option<Result<DeadMan, String>> {
 
 /// The channels of a daemon whose trees do not run yet.
 pub(super) struct Channels {
-    post: Alerter,
+    alerter: Alerter,
     monitor: Monitor,
     task: Unstarted,
     dead_man: Option<DeadMan>,
@@ -91,22 +93,22 @@ pub(super) fn prepare(
 ) -> Result<(Channels, Tester), Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let (monitor, task) = Monitor::prepare();
-    let post = match member {
+    let alerter = match member {
         Some(member) => member.report_to(monitor.clone()),
         None => Alerter::start(alert_settings(settings, settings.node(&host)), os.clone())
             .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?,
     };
     let dead_man = dead_man(settings).and_then(Result::ok);
-    let tester = post.tester(dead_man.as_ref(), invalid, monitor.clone());
-    if post.has_channels() {
+    let tester = alerter.tester(dead_man.as_ref(), invalid, monitor.clone());
+    if alerter.has_channels() {
         let events = record.clone();
-        post.check_files(move |why| {
+        alerter.check_files(move |why| {
             let text = format!("alerts cannot be delivered: {why}");
             events.note("", 0, "settings_refused", text);
             events.flush_events();
         });
     }
-    Ok((Channels { post, monitor, task, dead_man }, tester))
+    Ok((Channels { alerter, monitor, task, dead_man }, tester))
 }
 
 impl Channels {
@@ -121,7 +123,7 @@ impl Channels {
 
         Alerts {
             monitor: self.monitor,
-            task: self.task.start(self.post, options),
+            task: self.task.start(self.alerter, options),
             dead_man: self.dead_man.map(|switch| spawn(switch.run(settings.dead_man_every.0))),
         }
     }
@@ -130,7 +132,9 @@ impl Channels {
 impl Alerts {
     /// Sends the remaining alerts after the last tree has terminated.
     pub(super) async fn finish(self) {
-        self.dead_man.iter().for_each(JoinHandle::abort);
+        if let Some(dead_man) = &self.dead_man {
+            dead_man.abort();
+        }
         self.monitor.finish();
         // A panic of the task has been reported already.
         let _ = self.task.await;

@@ -51,8 +51,11 @@ fn descriptors(worker: &WorkerPlan) -> u64 {
         Output::File { .. } => 4,
         _ => 3,
     };
-    let errors = worker.outputs().last().filter(|_| worker.separate_errors);
-    (for_pipe(&worker.output) + errors.map_or(0, for_pipe)).max(1) + worker.listen.len() as u64
+    let for_errors = match worker.outputs().last() {
+        Some(errors) if worker.separate_errors => for_pipe(errors),
+        _ => 0,
+    };
+    (for_pipe(&worker.output) + for_errors).max(1) + worker.listen.len() as u64
 }
 
 #[cfg(test)]

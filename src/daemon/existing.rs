@@ -70,7 +70,10 @@ pub(crate) fn own_unit() -> Option<String> {
     std::env::var_os("INVOCATION_ID")?;
     let parent = std::fs::read(format!("/proc/{}/comm", nix::unistd::getppid())).ok()?;
 
-    unit_of_process(std::process::id().cast_signed()).filter(|_| parent == b"systemd\n")
+    if parent != b"systemd\n" {
+        return None;
+    }
+    unit_of_process(std::process::id().cast_signed())
 }
 
 /// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the

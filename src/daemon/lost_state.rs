@@ -148,13 +148,20 @@ impl Daemon {
             return None;
         }
 
-        let keeper = Some(keeper_of(pid)).filter(|keeper| *keeper != pid)?;
+        let keeper = keeper_of(pid);
+        let has_keeper = keeper != pid;
+        if !has_keeper {
+            return None;
+        }
         let line = fs::read(proc(pid, "cmdline")).ok()?;
         let words: Vec<&OsStr> = line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
         let value = |flag: &str| {
             words.windows(2).find(|pair| pair[0] == flag).map(|pair| PathBuf::from(pair[1]))
         };
-        let run = value("--run").filter(|_| words.get(1).is_some_and(|word| *word == "daemon"))?;
+        if words.get(1).is_none_or(|word| *word != "daemon") {
+            return None;
+        }
+        let run = value("--run")?;
         Some(Daemon { pid, keeper, run, history: value("--history") })
     }
 }

@@ -63,13 +63,16 @@ pub(super) async fn prepare(
     let (node, store, port) = open_cluster(plans, settings, first, beat)?;
     let prepared = cluster::prepare(os, run, &node, plans).await.map_err(|problem| {
         let failure = Failure::new(Code::NotPermitted, problem.to_string());
-        problem.hint().map_or(failure.clone(), |hint| failure.hint(hint))
+        match problem.hint() {
+            Some(hint) => failure.hint(hint),
+            None => failure,
+        }
     })?;
-    if !settings.watchdog_device.as_os_str().is_empty() {
+    let watchdog = !settings.watchdog_device.as_os_str().is_empty();
+    if watchdog {
         enable_watchdog(os, settings, first)?;
     }
 
-    let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
     let prepared =
         prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
@@ -236,7 +239,10 @@ fn enable_watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Fai
     let timeout = timing.wait.saturating_sub(timing.hold);
     os.lease().use_watchdog(&settings.watchdog_device, timeout).map_err(|error| {
         let failure = Failure::new(Code::NotPermitted, error.to_string());
-        error.hint().map_or(failure.clone(), |hint| failure.hint(hint))
+        match error.hint() {
+            Some(hint) => failure.hint(hint),
+            None => failure,
+        }
     })
 }
 

@@ -52,6 +52,7 @@ use woodward_engine::effect::TreeEnd;
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
 use crate::os::channels::notify::{NotifyServer, UnauthorizedSender};
 use crate::os::{self, Os};
+use crate::plan::Plan;
 use crate::plan::supervisord::Level;
 use crate::record::{Places, Record};
 use crate::runtime::embedding::task::Tasks;
@@ -60,6 +61,7 @@ use crate::runtime::faults::Faults;
 use crate::runtime::systemd::{own_unit::OwnUnit, stop_order::StopOrder, user_timeout};
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
+use crate::util::diagnostic::Diagnostic;
 use crate::util::report::{Code, Failure, MESSAGE_FORMAT, background, print_stderr};
 use crate::util::task::spawn;
 use member::{Joined, Member};
@@ -203,11 +205,7 @@ async fn supervise(
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
         load_initial_trees(&args, valid_settings, &os.found(), &mut environment_warnings).await?;
     if !running {
-        warnings.iter().for_each(print_stderr);
-        capacity::warning(&plans).inspect(|warning| print_stderr(warning));
-        surroundings::unenforced_limits(&plans).inspect(|warning| print_stderr(warning));
-        trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
-        trees::outside_pacemaker(&plans).inspect(|warning| print_stderr(warning));
+        print_start_warnings(&plans, &warnings);
     }
 
     let checked = check_settings(&args, read, is_successor)?;
@@ -234,11 +232,7 @@ async fn supervise(
         record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
     }
 
-    let file = args.run.join("notify");
-    let is_confined = !settings.runtime_directory.as_os_str().is_empty();
-    let notify =
-        NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
-    let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
+    let notify = listen_for_notify(&args, &settings, os, &record)?;
 
     let faults = Faults::new(
         settings.chaos == Chaos::On,
@@ -246,7 +240,7 @@ async fn supervise(
         record.clone(),
         Some(args.run.clone()),
     );
-    let kernel_config = KernelConfig {
+    let dispatcher_config = KernelConfig {
         faults,
         os: os.clone(),
         notify: Some(notify.clone()),
@@ -264,7 +258,7 @@ async fn supervise(
     let (channels, alert_tester) = alerts::prepare(
         &settings,
         os,
-        &kernel_config.record,
+        &dispatcher_config.record,
         member.as_ref(),
         checked.invalid_alerts,
     )?;
@@ -274,7 +268,7 @@ async fn supervise(
     trees_running.set(true);
     let has_no_tree = plans.is_empty();
     // systemd does not restart woodward after a configuration error.
-    let no_tree_code = if kernel_config.applied.invalid.iter().any(|tree| tree.lacks_mount) {
+    let no_tree_code = if dispatcher_config.applied.invalid.iter().any(|tree| tree.lacks_mount) {
         Code::TryAgain
     } else {
         Code::Config
@@ -285,7 +279,7 @@ async fn supervise(
     let node = None;
     #[cfg(feature = "full")]
     let stop_order = StopOrder::prepare(os, &args.socket, args.history.clone());
-    let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved, node).await;
+    let (handle, ended) = runtime::start_with_saved(dispatcher_config, plans, saved, node).await;
     #[cfg(feature = "full")]
     if let Some(stop_order) = stop_order {
         spawn(stop_order.follow(handle.clone()));
@@ -343,7 +337,9 @@ async fn supervise(
         notify.close();
     }
 
-    notifier.inspect(|task| task.abort());
+    if let Some(notifier) = notifier {
+        notifier.abort();
+    }
     close_supervisord_servers.await;
     server.abort();
     // Dropping the server removes its socket.
@@ -354,7 +350,9 @@ async fn supervise(
         alerts.finish().await;
     }
     #[cfg(feature = "full")]
-    if let (Some(directory), DaemonExit::Code(_)) = (directory, &end) {
+    if let Some(directory) = directory
+        && let DaemonExit::Code(_) = end
+    {
         directory.finish().await;
     }
     if let DaemonExit::Code(_) = end {
@@ -369,6 +367,38 @@ async fn supervise(
     #[cfg(feature = "full")]
     own_unit.stop().await;
     Ok(if has_no_tree { no_tree_code.number() } else { code })
+}
+
+/// Binds the socket to which services send their sd_notify messages.
+fn listen_for_notify(
+    args: &Args,
+    settings: &Settings,
+    os: &Os,
+    record: &Record,
+) -> Result<NotifyServer, Failure> {
+    let file = args.run.join("notify");
+    let is_confined = !settings.runtime_directory.as_os_str().is_empty();
+    NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()))
+        .map_err(|e| cannot("listen for sd_notify", e))
+}
+
+/// Prints the warnings about the tree files, and about the host on which the trees start.
+fn print_start_warnings(plans: &[Plan], diagnostics: &[Diagnostic]) {
+    for diagnostic in diagnostics {
+        print_stderr(diagnostic);
+    }
+
+    let checks = [
+        capacity::warning,
+        surroundings::unenforced_limits,
+        trees::pinned_directory,
+        trees::outside_pacemaker,
+    ];
+    for check in checks {
+        if let Some(warning) = check(plans) {
+            print_stderr(warning);
+        }
+    }
 }
 
 /// Reports to the keeper when the dispatcher's first turn, which takes over the services, is done.
@@ -572,12 +602,13 @@ fn exit_code(ends: &Ends) -> u8 {
     match essential {
         Some(Exit::Code(code)) => u8::try_from(code).unwrap_or(1),
         Some(Exit::Signal(number)) => u8::try_from(128 + number).unwrap_or(1),
-        Some(Exit::Reason(reason)) => u8::from(!reason.is_normal()),
-        Some(Exit::Unknown) => 1,
+        Some(Exit::Reason(reason)) if reason.is_normal() => 0,
+        Some(Exit::Reason(_) | Exit::Unknown) => 1,
         None => {
-            u8::from(ends.iter().any(|(_, how)| {
+            let has_failed = ends.iter().any(|(_, how)| {
                 matches!(how, TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot)
-            }))
+            });
+            if has_failed { 1 } else { 0 }
         }
     }
 }

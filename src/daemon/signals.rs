@@ -135,18 +135,13 @@ pub(super) async fn handle_signals(
             Some(libc::SIGHUP) => {
                 if let Some(tree) = handle.program_groups().drop_in_tree() {
                     log_request(libc::SIGHUP, "restart");
-                    drop(spawn(reload_on_sighup(handle.clone(), tree)));
+                    spawn(reload_on_sighup(handle.clone(), tree));
                     continue;
                 }
                 if init {
                     forward(&handle, &os, libc::SIGHUP).await;
                 }
-                drop(spawn(apply_on_sighup(
-                    handle.clone(),
-                    os.clone(),
-                    known.clone(),
-                    terminal.clone(),
-                )));
+                spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone(), terminal.clone()));
             }
             Some(signal) if forward(&handle, &os, signal).await => break signal,
             Some(_) => {}
@@ -200,22 +195,31 @@ pub(super) async fn handle_signals(
                 None => return,
             },
             () = &mut notice_timer, if !notice_printed => {
-                let waited_for = stopping_services(&handle, is_drop_in);
-                notice_printed = !waited_for.is_empty();
-                if notice_printed && is_drop_in {
-                    handle.record().log_activity(Level::Info, &format!("waiting for {waited_for} to die"));
-                } else if notice_printed {
-                    // woodward's own requests do not count. Beside a command, the init may have
-                    // sent one.
-                    let was_signalled = handle.own_stop_signals() == 0 && (!init || os.keeper() == 1);
-                    let how = if was_signalled { "the signal again" } else { "SIGTERM twice, a second apart," };
-                    print_stderr(format_args!("waiting for {waited_for}; send {how} to kill the services immediately"));
-                }
+                notice_printed = announce_wait(&handle, &os, init, is_drop_in);
                 // Try again later, in case no service was stopping or the view did not show it yet.
                 notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
             }
         }
     }
+}
+
+/// Names the services that a slow shutdown is waiting for. Returns whether there are any.
+fn announce_wait(handle: &Handle, os: &Os, init: bool, is_drop_in: bool) -> bool {
+    let waited_for = stopping_services(handle, is_drop_in);
+    if waited_for.is_empty() {
+        return false;
+    }
+    if is_drop_in {
+        handle.record().log_activity(Level::Info, &format!("waiting for {waited_for} to die"));
+    } else {
+        // woodward's own requests do not count. Beside a command, the init may have sent one.
+        let was_signalled = handle.own_stop_signals() == 0 && (!init || os.keeper() == 1);
+        let how = if was_signalled { "the signal again" } else { "SIGTERM twice, a second apart," };
+        print_stderr(format_args!(
+            "waiting for {waited_for}; send {how} to kill the services immediately"
+        ));
+    }
+    true
 }
 
 /// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.

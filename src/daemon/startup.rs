@@ -82,10 +82,14 @@ pub(super) async fn load_initial_trees(
 
     let running = !found.is_empty();
     let mut earlier = Applied::kept(&args.run);
-    if let Some(earlier) = earlier.as_mut().filter(|earlier| running || earlier.is_ours()) {
+    if let Some(earlier) = &mut earlier
+        && (running || earlier.is_ours())
+    {
         *environment_warnings = resume_environment(earlier, args, found);
     }
-    if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
+    if let Some(applied) = &earlier
+        && applied.is_ours()
+    {
         let (plans, _) = load_applied_trees(applied)?;
         let mut applied = applied.clone();
         if applied.start_command().is_none() {
@@ -103,9 +107,9 @@ pub(super) async fn load_initial_trees(
     }
 
     let command = start_command(args, settings);
-    let is_takeover =
-        |earlier: &&Applied| running && earlier.was_started_by(&command, args.trees.at.as_deref());
-    if let Some(earlier) = earlier.as_ref().filter(is_takeover)
+    if let Some(earlier) = &earlier
+        && running
+        && earlier.was_started_by(&command, args.trees.at.as_deref())
         && let Ok((plans, _)) = load_applied_trees(earlier)
     {
         let applied = earlier.clone().taken_over().started_by(command);
@@ -126,17 +130,32 @@ pub(super) async fn load_initial_trees(
         });
     }
 
-    let mut options = match earlier.as_ref().filter(|_| running) {
+    load_from_disk(args, settings, command, earlier, running).await
+}
+
+/// Loads the trees from their files. If services are `running`, they belong to the `earlier` run.
+async fn load_from_disk(
+    args: &Args,
+    settings: Option<&Settings>,
+    command: StartCommand,
+    earlier: Option<Applied>,
+    running: bool,
+) -> Result<InitialTrees, Failure> {
+    let taken_over = if running { earlier.as_ref() } else { None };
+    let mut options = match taken_over {
         Some(earlier) => {
             Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() }
         }
         None => trees::options(&args.trees),
     };
-    let taken_over = earlier.as_ref().filter(|_| running).map(Applied::sources).unwrap_or_default();
-    let saved = Saved::open(args.history.as_deref(), &args.run, taken_over);
+    let earlier_sources = taken_over.map(Applied::sources).unwrap_or_default();
+    let saved = Saved::open(args.history.as_deref(), &args.run, earlier_sources);
 
     let mut invalid = Vec::new();
-    if let Some(settings) = settings.filter(|_| is_boot(args, &command) && !running) {
+    if let Some(settings) = settings
+        && is_boot(args, &command)
+        && !running
+    {
         let options = Options { vars: args.trees.vars.clone(), ..trees::options(&args.trees) };
         invalid = NextStart::of(command.files.clone(), options, &saved)
             .rejected_trees(|plan| check_on_this_host(plan, settings, &saved));
@@ -147,7 +166,7 @@ pub(super) async fn load_initial_trees(
         args.trees.files.iter().filter(is_valid).map(|it| head::follow_pointer(it)).collect();
 
     let mut vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
-    if let Some(earlier) = earlier.as_ref().filter(|_| running) {
+    if let Some(earlier) = taken_over {
         for vars in &mut vars {
             keep_log_suffix(vars, earlier);
         }
@@ -163,12 +182,18 @@ pub(super) async fn load_initial_trees(
             {
                 failure = failure.hint(hint);
             }
-            return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
+            return if running {
+                fall_back_to_applied(earlier, failure, saved)
+            } else {
+                Err(failure)
+            };
         }
     };
 
     if !running {
-        plans.iter().try_for_each(|plan| saved.check_readable(&plan.tree.id))?;
+        for plan in &plans {
+            saved.check_readable(&plan.tree.id)?;
+        }
     }
 
     let of = |((file, plan), vars): ((&PathBuf, &Plan), Vec<(String, String)>)| Source {
@@ -178,7 +203,7 @@ pub(super) async fn load_initial_trees(
     };
     let sources: Vec<Source> = files.iter().zip(&plans).zip(vars).map(of).collect();
     if plans.iter().flat_map(|plan| &plan.workers).any(|worker| !worker.files.is_empty()) {
-        options.files = files_to_hash(&options, &sources, earlier.as_ref().filter(|_| running));
+        options.files = files_to_hash(&options, &sources, taken_over);
         let (with_digests, mut more) = read_in_background(sources.clone(), options.clone()).await?;
         more.retain(|new| warnings.iter().all(|known| known.message != new.message));
         warnings.extend(more);
@@ -350,12 +375,9 @@ fn fall_back_to_applied(
     failure: Failure,
     saved: Saved,
 ) -> Result<InitialTrees, Failure> {
-    let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
-        let plans = load_applied_trees(&earlier).ok()?;
-        Some((earlier.taken_over(), plans))
-    }) else {
-        return Err(failure);
-    };
+    let Some(earlier) = earlier else { return Err(failure) };
+    let Ok((plans, _)) = load_applied_trees(&earlier) else { return Err(failure) };
+    let applied = earlier.taken_over();
     print_stderr(
         "the last applied configuration stays in effect; fix the file, then run woodward apply",
     );
@@ -377,17 +399,18 @@ pub(super) fn choose_settings(
             // Save a copy. Without it, an invalid settings file would make every later daemon exit
             // until the file is fixed. The write is atomic, so a full disk leaves the
             // previous copy intact.
-            let _ = serde_json::to_vec(&loaded.said)
-                .map(|json| atomic_file::replace_unsynced(&kept, json, atomic_file::PRIVATE));
+            if let Ok(json) = serde_json::to_vec(&loaded.said) {
+                let _ = atomic_file::replace_unsynced(&kept, json, atomic_file::PRIVATE);
+            }
             return Ok((loaded, None));
         }
         Err(why) => why,
     };
-    match previous_settings(args).filter(|_| follows) {
-        Some(loaded) => {
+    match previous_settings(args) {
+        Some(loaded) if follows => {
             Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; ")))))
         }
-        None => Err(cannot_run_with_settings(why)),
+        _ => Err(cannot_run_with_settings(why)),
     }
 }
 

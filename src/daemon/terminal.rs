@@ -28,8 +28,10 @@ pub(super) struct Terminal {
 impl Terminal {
     /// Starts watching the terminal of the keeper. Returns `None` if the keeper has none.
     pub(super) fn watch(keeper: i32) -> Option<Terminal> {
-        let terminal =
-            Stat::of(keeper).has_terminal().then(|| Terminal { keeper, lost: Arc::default() })?;
+        if !Stat::of(keeper).has_terminal() {
+            return None;
+        }
+        let terminal = Terminal { keeper, lost: Arc::default() };
         // A background job gets no signal when its terminal is closed, and must not take a later
         // one for a hang-up.
         let watched = terminal.clone();

@@ -68,7 +68,9 @@ pub(crate) fn read<'t>(
     let errors = all.iter().filter(|d| d.severity == Severity::Error).count();
     let config = |message| Failure::new(Code::Config, message);
     if errors > 0 {
-        all.iter().for_each(print_stderr);
+        for diagnostic in &all {
+            print_stderr(diagnostic);
+        }
         let errors = pluralize(errors, "error");
         // systemd does not restart woodward after a configuration error.
         let code = if options.files.lacks_mount() { Code::TryAgain } else { Code::Config };

@@ -111,7 +111,9 @@ pub(super) async fn follow(
             }
             KeyEvent::Written(entry) => {
                 unconfirmed.forget(&entry.key);
-                unconfirmed.take(entry.expiry.as_ref()).into_iter().for_each(confirm);
+                for offer in unconfirmed.take(entry.expiry.as_ref()) {
+                    confirm(offer);
+                }
                 change(&entry.key, Some(entry.value));
             }
             KeyEvent::Deleted(key) => {
@@ -194,15 +196,15 @@ impl Unconfirmed {
             for expiry in expiries {
                 if let Some(expiry) = &expiry {
                     let Ok(left) = etcd.time_left(expiry).await else { continue };
-                    if !last_seen
-                        .insert(expiry.clone(), left)
-                        .is_some_and(|last| left.is_renewed_since(last))
-                    {
+                    let previous = last_seen.insert(expiry.clone(), left);
+                    if !previous.is_some_and(|last| left.is_renewed_since(last)) {
                         continue;
                     }
                 }
                 // The watch may have delivered newer values during the request.
-                self.take(expiry.as_ref()).into_iter().for_each(&confirm);
+                for offer in self.take(expiry.as_ref()) {
+                    confirm(offer);
+                }
             }
             sleep(CONFIRM_INTERVAL).await;
         }

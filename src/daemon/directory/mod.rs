@@ -97,8 +97,7 @@ pub(super) fn prepare(
     is_first_start: bool,
 ) -> Result<Option<Directory>, Failure> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
-    let dependent =
-        workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
+    let dependent = workers.find(|worker| external::provider(worker).is_some());
     let opened = if settings.etcd.0.is_empty() {
         Err(Failure::new(Code::Config, "the `etcd` setting is empty").hint(format!(
             "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
@@ -113,14 +112,14 @@ pub(super) fn prepare(
             etcd.use_for_keys_below(&root);
             Ok(Some(Directory { etcd, root, node, has_logged_denial: Default::default() }))
         }
-        (Err(mut failure), Some(worker)) => {
+        (Err(mut failure), Some(worker)) if is_first_start => {
             failure.message = format!(
                 "cannot run {}: it has `ready.service`, but {}",
                 worker.path, failure.message
             );
             Err(failure)
         }
-        (Err(_), None) => Ok(None),
+        (Err(_), _) => Ok(None),
     }
 }
 
@@ -190,7 +189,8 @@ impl Writer {
                 Ok(()) => {
                     delay = FIRST_RETRY_DELAY;
                     // A write that timed out may still be applied, after the newer one.
-                    if std::mem::take(&mut has_failed) {
+                    if has_failed {
+                        has_failed = false;
                         rewrite_at = Some(Instant::now() + OFFER_LIFETIME);
                     }
                     self.expiry.as_ref().map(|(_, at)| *at)
@@ -318,7 +318,7 @@ impl Writer {
             return offer.clone();
         }
         let Some(cause) = self.dispatcher.record().cause_of(path) else { return offer.clone() };
-        let assignment = cause.is_tree_start.then(|| self.assignment(path)).flatten();
+        let assignment = if cause.is_tree_start { self.assignment(path) } else { None };
         Offer { incident: cause.incident, cause: assignment.or(cause.clause), ..offer.clone() }
     }
 

@@ -91,7 +91,7 @@ impl Listeners {
                 tree: tree_id(args).cloned().unwrap_or_default(),
                 own_socket: args.socket.clone(),
                 run: args.run.clone(),
-                awaited_port: options.port.clone().filter(|_| self.port.is_none()),
+                awaited_port: if self.port.is_none() { options.port.clone() } else { None },
                 options,
                 socket: None,
                 port: None,
