@@ -87,14 +87,11 @@ impl Place {
         let (host, given) = match host.strip_prefix('[') {
             Some(rest) => {
                 let (host, rest) = rest.split_once(']').ok_or("a bracket is not closed")?;
-                (
-                    host,
-                    if rest.is_empty() {
-                        None
-                    } else {
-                        Some(rest.strip_prefix(':').ok_or("no port follows ]")?)
-                    },
-                )
+                if rest.is_empty() {
+                    (host, None)
+                } else {
+                    (host, Some(rest.strip_prefix(':').ok_or("no port follows ]")?))
+                }
             }
             None => match host.split_once(':') {
                 Some((host, port)) => (host, Some(port)),

@@ -149,9 +149,9 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             return None;
         }
         let this = self.clone();
-        let alone = self.reading.clone().lock_owned().await;
+        let guard = self.reading.clone().lock_owned().await;
         let done = spawn_blocking(move || {
-            let _alone = alone;
+            let _guard = guard;
             what(&this)
         });
         done.await.ok()
@@ -163,12 +163,11 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         if stamps == self.state().stamps {
             return None;
         }
-        let lasting = reliable_stamps(stamps.clone());
+        let reliable = reliable_stamps(stamps.clone());
         match (self.read)() {
             // If the stamps have changed during the read, the files are still being written.
-            Ok(made) => {
-                (now() == stamps).then(|| Candidate { value: Arc::new(made), stamps: lasting })
-            }
+            Ok(_) if now() != stamps => None,
+            Ok(value) => Some(Candidate { value: Arc::new(value), stamps: reliable }),
             Err(why) => {
                 self.refuse(&why);
                 None
@@ -185,9 +184,9 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Records that the newer files are unusable. Warns once if they stay that way.
     pub fn refuse(&self, why: &str) {
         let mut state = self.state();
-        let (since, said) = state.fault.get_or_insert_with(|| (Instant::now(), false));
-        if !*said && since.elapsed() >= WARN_AFTER {
-            *said = true;
+        let (since, is_reported) = state.fault.get_or_insert_with(|| (Instant::now(), false));
+        if !*is_reported && since.elapsed() >= WARN_AFTER {
+            *is_reported = true;
             drop(state);
             (self.warn)(&format!("{why}; the previous version stays in use"));
         }

@@ -115,8 +115,9 @@ pub(crate) mod real {
             let fields: Vec<AnyRef<'_>> = whole.first()?.decode_as().ok()?;
             // The first sequence is the signature algorithm (RFC 5280, section 4.1).
             let mut sequences = fields.iter().filter(|field| field.tag() == Tag::Sequence).skip(1);
-            let (issuer, validity, subject) =
-                (sequences.next()?, sequences.next()?, sequences.next()?);
+            let issuer = sequences.next()?;
+            let validity = sequences.next()?;
+            let subject = sequences.next()?;
             let key_info: Vec<AnyRef<'_>> = sequences.next()?.decode_as().ok()?;
             let bits = |field: &AnyRef<'_>| {
                 Some(field.decode_as::<BitStringRef<'_>>().ok()?.raw_bytes().to_vec())
@@ -155,7 +156,8 @@ pub(crate) mod real {
             among.iter().filter(|link| link.has_issued(of)).max_by_key(|link| link.not_after)
         };
 
-        let (mut link, mut expiry) = (leaf, leaf.not_after);
+        let mut link = leaf;
+        let mut expiry = leaf.not_after;
         for _ in 0..=sent.len() {
             if let Some(ca) = issuer(link, cas) {
                 return expiry.min(ca.not_after);
@@ -197,13 +199,11 @@ pub(crate) mod real {
             let mut expiries = Vec::new();
             let cas: Arc<[Link]> = configured_cas.iter().filter_map(Link::of).collect();
             let newest = cas.iter().map(|ca| ca.not_after).max();
-            expiries.extend(
-                files
-                    .ca
-                    .as_ref()
-                    .map(|ca| format!("the CA certificate {}", ca.display()))
-                    .zip(newest),
-            );
+            if let Some(ca) = &files.ca
+                && let Some(newest) = newest
+            {
+                expiries.push((format!("the CA certificate {}", ca.display()), newest));
+            }
 
             let provider = Arc::new(ring::default_provider());
             let usual =
@@ -217,8 +217,8 @@ pub(crate) mod real {
 
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
-                    let shown = certificates(certificate)?;
-                    let links: Vec<Link> = shown.iter().filter_map(Link::of).collect();
+                    let presented = certificates(certificate)?;
+                    let links: Vec<Link> = presented.iter().filter_map(Link::of).collect();
                     let first = links.iter().map(|link| link.not_after).min();
                     let first = first
                         .ok_or_else(|| unusable(certificate, "it is not an X.509 certificate"))?;
@@ -233,7 +233,7 @@ pub(crate) mod real {
 
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
                     let pair =
-                        CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
+                        CertifiedKey::new(presented, secret.map_err(|error| unusable(key, error))?);
                     // Only a definite mismatch is an error. A version 1 certificate, which
                     // `openssl x509` creates if there are no extensions, cannot be compared with
                     // its key, but etcd accepts it.
@@ -340,19 +340,19 @@ pub(crate) mod real {
     impl ServerCertVerifier for Verifier {
         fn verify_server_cert(
             &self,
-            shown: &CertificateDer<'_>,
-            behind: &[CertificateDer<'_>],
+            presented: &CertificateDer<'_>,
+            intermediates: &[CertificateDer<'_>],
             name: &ServerName<'_>,
             ocsp: &[u8],
             now: UnixTime,
         ) -> Result<ServerCertVerified, Error> {
-            match self.standard.verify_server_cert(shown, behind, name, ocsp, now) {
+            match self.standard.verify_server_cert(presented, intermediates, name, ocsp, now) {
                 // The validity period has already been checked when this error is returned.
                 Err(Error::InvalidCertificate(CertificateError::Other(why)))
                     if why.to_string() == "CaUsedAsEndEntity"
-                        && self.configured_cas.iter().any(|own| own == shown) =>
+                        && self.configured_cas.iter().any(|own| own == presented) =>
                 {
-                    verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+                    verify_server_name(&ParsedCertificate::try_from(presented)?, name)?;
                     Ok(ServerCertVerified::assertion())
                 }
                 other => other,
@@ -362,19 +362,19 @@ pub(crate) mod real {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
-            shown: &CertificateDer<'_>,
+            presented: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.standard.verify_tls12_signature(message, shown, signed)
+            self.standard.verify_tls12_signature(message, presented, signed)
         }
 
         fn verify_tls13_signature(
             &self,
             message: &[u8],
-            shown: &CertificateDer<'_>,
+            presented: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.standard.verify_tls13_signature(message, shown, signed)
+            self.standard.verify_tls13_signature(message, presented, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
