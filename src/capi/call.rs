@@ -167,14 +167,10 @@ pub fn in_thread<F: Fn() -> c_int + Copy>(call: Option<&Call>, function: F) -> R
         let start =
             std::mem::transmute::<Start, extern "C" fn(*mut c_void) -> *mut c_void>(start::<F>);
         let mut thread = std::mem::zeroed();
-        match libc::pthread_create(&mut thread, std::ptr::null(), start, (&raw mut frame).cast()) {
-            0 => {}
-            errno => {
-                return Err(format!(
-                    "cannot start a thread: {}",
-                    io::Error::from_raw_os_error(errno)
-                ));
-            }
+        let errno =
+            libc::pthread_create(&mut thread, std::ptr::null(), start, (&raw mut frame).cast());
+        if errno != 0 {
+            return Err(format!("cannot start a thread: {}", io::Error::from_raw_os_error(errno)));
         }
         libc::pthread_join(thread, &mut value);
     }

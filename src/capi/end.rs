@@ -104,7 +104,11 @@ extern "C" fn woodward_host_exit_status(of: *mut Host) -> c_int {
     };
     let status =
         event.number("exit_code").or(event.number("exit_signal").map(|signal| 128 + signal));
-    status.map_or((event.word("exit") != Some("normal")).into(), |status| status as c_int)
+    match status {
+        Some(status) => status as c_int,
+        None if event.word("exit") == Some("normal") => 0,
+        None => 1,
+    }
 }
 
 #[unsafe(no_mangle)]

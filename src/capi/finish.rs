@@ -56,10 +56,10 @@ async fn free(host: Arc<Host>, caller: Option<Function>) {
     // Other threads keep their view of the tree until it has stopped, or `main` could exit before a
     // cleanup.
     let control = host.control().await;
-    let mut named = HashSet::new();
-    let mut name = |functions: Vec<Function>| {
+    let mut reported = HashSet::new();
+    let mut warn_once = |functions: Vec<Function>| {
         for function in functions {
-            if named.insert(function.clone()) {
+            if reported.insert(function.clone()) {
                 warn(format_args!("waiting for {function} to return before the host is freed"));
             }
         }
@@ -69,11 +69,13 @@ async fn free(host: Arc<Host>, caller: Option<Function>) {
     let failed_stops = loop {
         match timeout(RETURN_TIMEOUT, &mut stop).await {
             Ok(failed_stops) => break failed_stops,
-            Err(_) => name(control.as_ref().map(stopping_tasks).unwrap_or_default()),
+            Err(_) => warn_once(control.as_ref().map(stopping_tasks).unwrap_or_default()),
         }
     };
     // `woodward_host_free` has no result that could carry them.
-    failed_stops.iter().for_each(warn);
+    for failure in &failed_stops {
+        warn(failure);
+    }
 
     // The program may free the data of its functions as soon as the host is freed.
     loop {
@@ -81,7 +83,7 @@ async fn free(host: Arc<Host>, caller: Option<Function>) {
         if hung.is_empty() {
             break;
         }
-        name(hung);
+        warn_once(hung);
     }
     host.calls.close();
     host.drop_control();

@@ -288,7 +288,7 @@ extern "C" fn woodward_host_state(of: *mut Host, path: *const c_char) -> *const 
     let path = from_c_string(path).into_owned();
     let state =
         with_control(of, |control| async move { control.status().row(&path).map(|row| row.state) });
-    let word = match state.ok().flatten() {
+    let name = match state.ok().flatten() {
         None => c"",
         Some(State::Waiting) => c"waiting",
         Some(State::Starting) => c"starting",
@@ -299,7 +299,7 @@ extern "C" fn woodward_host_state(of: *mut Host, path: *const c_char) -> *const 
         Some(State::Done) => c"done",
         Some(State::Parked) => c"parked",
     };
-    word.as_ptr()
+    name.as_ptr()
 }
 
 #[unsafe(no_mangle)]

@@ -66,6 +66,7 @@ async fn run(
 
     let mut thread = pin!(context.blocking(move || {
         let _turn = turn;
+        // The block makes the closure capture all of `data`, which is `Send`, unlike its field.
         let Data(data) = { data };
         let own = &raw mut task;
         // SAFETY: the program registered this function and its data, and both stay valid until the
