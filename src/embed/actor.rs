@@ -155,47 +155,32 @@ async fn run<A: Actor>(
     let mailbox = Arc::new(Mailbox::new(task.clone(), handle.discards_mailbox));
     let (actor, starting) = ActorRuntime::spawn_linked_instant(
         slot.name(),
-        Tracked(actor, links.clone(), mailbox.clone()),
+        Tracked { actor, links: links.clone(), mailbox: mailbox.clone() },
         arguments,
         observer.get_cell(),
     )
     .map_err(explain_spawn_error)?;
     let cell = KillOnDrop(actor.get_cell());
 
-    let life = async {
+    let until_exit = async {
         // ractor's own text calls every failed start a panic.
         let running = starting.await?.map_err(|error| match error {
             SpawnErr::StartupFailed(cause) => cause,
             other => other.into(),
         })?;
 
-        let outcome = loop {
-            match events.recv().await {
-                Some(SupervisionEvent::ActorStarted(_)) => {
-                    slot.publish(actor.clone());
-                    task.ready();
-                }
-                Some(SupervisionEvent::ActorFailed(_, error)) => break Err(error),
-                Some(SupervisionEvent::ActorTerminated(_, _, reason)) => {
-                    let is_killed = reason.is_some_and(|reason| KILLED.contains(&reason.as_str()));
-                    let cause = if is_killed {
-                        Some("the actor was killed".to_owned())
-                    } else {
-                        links.take_failure()
-                    };
-                    break cause.map_or(Ok(()), |cause| Err(cause.into()));
-                }
-                Some(_) => {}
-                None => break Err("the actor's ractor supervisor was stopped".into()),
-            }
+        let on_started = || {
+            slot.publish(actor.clone());
+            task.ready();
         };
+        let outcome = wait_for_exit(&mut events, &links, on_started).await;
 
         // ractor sends its report before it drops the actor and its state.
         running.await?;
         outcome
     };
 
-    let relay = async {
+    let relay_stop = async {
         tokio::select! {
             biased;
             () = task.aborted() => {}
@@ -217,8 +202,8 @@ async fn run<A: Actor>(
     };
 
     let outcome: Outcome = tokio::select! {
-        outcome = life => outcome,
-        outcome = relay => outcome,
+        outcome = until_exit => outcome,
+        outcome = relay_stop => outcome,
     };
     slot.withdraw();
 
@@ -233,21 +218,7 @@ async fn run<A: Actor>(
         task.control().stops.count_dropped(task.path(), dropped);
     }
 
-    let give_up = async {
-        tokio::select! {
-            biased;
-            () = task.aborted() => {}
-            () = task.stopped() => task.aborted().await,
-            () = tokio::time::sleep(LINKED_TIMEOUT) => return,
-        }
-        links.kill();
-        std::future::pending().await
-    };
-    let are_gone = tokio::select! {
-        biased;
-        () = links.wait() => true,
-        () = give_up => false,
-    };
+    let are_gone = wait_for_linked(task, &links).await;
     if !are_gone {
         spawn(async move {
             links.kill();
@@ -258,6 +229,48 @@ async fn run<A: Actor>(
 
     // A kill that the supervisor requested is not a failure of the actor.
     if task.is_aborted() { Ok(()) } else { outcome }
+}
+
+/// Follows the events of an actor until ractor reports its exit, and returns the task's outcome.
+async fn wait_for_exit(
+    events: &mut mpsc::UnboundedReceiver<SupervisionEvent>,
+    links: &Links,
+    on_started: impl Fn(),
+) -> Outcome {
+    loop {
+        match events.recv().await {
+            Some(SupervisionEvent::ActorStarted(_)) => on_started(),
+            Some(SupervisionEvent::ActorFailed(_, error)) => return Err(error),
+            Some(SupervisionEvent::ActorTerminated(_, _, reason)) => {
+                if reason.is_some_and(|reason| KILLED.contains(&reason.as_str())) {
+                    return Err("the actor was killed".into());
+                }
+                return links.take_failure().map_or(Ok(()), |cause| Err(cause.into()));
+            }
+            Some(_) => {}
+            None => return Err("the actor's ractor supervisor was stopped".into()),
+        }
+    }
+}
+
+/// Waits for the actors that were linked to an actor that has exited, and kills them if the task is
+/// aborted. Returns `false` if they outlast [`LINKED_TIMEOUT`] although no stop was requested.
+async fn wait_for_linked(task: &Context, links: &Links) -> bool {
+    let give_up = async {
+        tokio::select! {
+            biased;
+            () = task.aborted() => {}
+            () = task.stopped() => task.aborted().await,
+            () = tokio::time::sleep(LINKED_TIMEOUT) => return,
+        }
+        links.kill();
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = links.wait() => true,
+        () = give_up => false,
+    }
 }
 
 fn explain_spawn_error(error: SpawnErr) -> ActorProcessingErr {

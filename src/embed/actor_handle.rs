@@ -294,14 +294,14 @@ impl<M: Message> ActorHandle<M> {
     ) -> Result<R, ActorError> {
         let (port, reply) = oneshot::channel();
         let message = request(RpcReplyPort::from((port, timeout)));
-        let mut late = ActorError::NotRunning;
+        let mut timeout_error = ActorError::NotRunning;
         let exchange = async {
             self.deliver(message).await?;
-            late = ActorError::Timeout;
+            timeout_error = ActorError::Timeout;
             reply.await.map_err(|_| ActorError::NoReply)
         };
         let result = tokio::time::timeout(timeout, exchange).await;
-        result.unwrap_or(Err(late))
+        result.unwrap_or(Err(timeout_error))
     }
 
     /// Creates a health or readiness check that sends a request to the actor, and passes if the
@@ -375,7 +375,11 @@ impl<M: Message> ActorHandle<M> {
         let path = task.path();
         let mut changes = self.runs.subscribe();
         let insert = |runs: &mut Runs<M>| {
-            !runs.contains_key(path) && runs.insert(path.into(), None).is_none()
+            let is_free = !runs.contains_key(path);
+            if is_free {
+                runs.insert(path.into(), None);
+            }
+            is_free
         };
         if !self.runs.send_if_modified(insert) {
             task.status("waiting for the previous actor, which blocks its thread");
@@ -405,7 +409,9 @@ impl<M> Slot<M> {
     /// Makes the started actor available through the handle.
     pub(super) fn publish(&self, actor: ActorRef<M>) {
         if !self.is_withdrawn.load(Ordering::Relaxed) {
-            self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), Some(actor))));
+            self.handle.runs.send_modify(|runs| {
+                runs.insert(self.path.clone(), Some(actor));
+            });
         }
     }
 
@@ -413,13 +419,17 @@ impl<M> Slot<M> {
     /// current handler returns.
     pub(super) fn withdraw(&self) {
         self.is_withdrawn.store(true, Ordering::Relaxed);
-        self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), None)));
+        self.handle.runs.send_modify(|runs| {
+            runs.insert(self.path.clone(), None);
+        });
     }
 }
 
 impl<M> Drop for Slot<M> {
     fn drop(&mut self) {
-        self.handle.runs.send_modify(|runs| drop(runs.remove(&self.path)));
+        self.handle.runs.send_modify(|runs| {
+            runs.remove(&self.path);
+        });
     }
 }
 

@@ -193,7 +193,7 @@ impl From<Probe> for Checks {
 
 impl From<OwnCheck> for Checks {
     fn from(check: OwnCheck) -> Checks {
-        let OwnCheck { closure: ask, every, timeout, misses, start_after } = check;
+        let OwnCheck { closure, every, timeout, misses, start_after } = check;
         let health = Health {
             check: Check::Probe(closure_probe("health")),
             every,
@@ -201,7 +201,7 @@ impl From<OwnCheck> for Checks {
             misses,
             start_after,
         };
-        Checks(CheckSpec { definition: health, closure: Some(ask) })
+        Checks(CheckSpec { definition: health, closure: Some(closure) })
     }
 }
 

@@ -336,7 +336,9 @@ impl Control {
             .await
             .inspect_err(note_error)?;
 
-        let (control, above, id) = (self.clone(), above.to_owned(), id.to_owned());
+        let control = self.clone();
+        let above = above.to_owned();
+        let id = id.to_owned();
         let removal = boxed(async move {
             let _protection = protection;
             control.terminate_and_delete(&above, &id).await
@@ -352,9 +354,9 @@ impl Control {
         supervisor: &str,
         id: &str,
     ) -> Result<(), Refused> {
-        let mut facts = self.handle.record().follow_facts();
+        let mut events = self.handle.record().follow_facts();
         let reply = self.handle.remove_child(supervisor, id, requester()).await;
-        self.reply_to_result("remove", &format!("{supervisor}/{id}"), reply, &mut facts)
+        self.reply_to_result("remove", &format!("{supervisor}/{id}"), reply, &mut events)
     }
 
     /// Runs a call to its end, even if the returned future is dropped. The call must send its
@@ -581,7 +583,8 @@ impl Control {
             _ => Some(self.handle.impact(&path, what.clone()).await),
         };
 
-        let (control, target) = (self.clone(), path.clone());
+        let control = self.clone();
+        let target = path.clone();
         let call = boxed(async move {
             let _protection = protection;
             match impact {
@@ -634,7 +637,7 @@ impl Control {
 
     async fn stop_and_confirm(&self, path: &str, what: Verb) -> Result<(), Refused> {
         let goal = Goal::stop(path, &self.handle.states_around(path));
-        let mut facts = self.handle.record().follow_facts();
+        let mut events = self.handle.record().follow_facts();
         let reply = self.handle.request(path, what, requester()).await;
 
         // A supervisor that is itself stopping takes the child down with it.
@@ -647,7 +650,7 @@ impl Control {
                 why: unmet.describe(path),
             });
         }
-        self.reply_to_result("stop", path, reply, &mut facts)
+        self.reply_to_result("stop", path, reply, &mut events)
     }
 
     /// Checks a start that the engine has reported. A supervisor has started even if a child of it
@@ -722,9 +725,9 @@ impl Control {
 
     /// Sends a request to the child at `path`. `verb` is used in the error.
     async fn request(&self, verb: &'static str, path: &str, what: Verb) -> Result<(), Refused> {
-        let mut facts = self.handle.record().follow_facts();
+        let mut events = self.handle.record().follow_facts();
         let reply = self.handle.request(path, what, requester()).await;
-        self.reply_to_result(verb, path, reply, &mut facts)
+        self.reply_to_result(verb, path, reply, &mut events)
     }
 
     /// Converts a reply into a result. The reason for a failed start is taken from the events since
@@ -734,23 +737,23 @@ impl Control {
         verb: &'static str,
         path: &str,
         reply: Result<Reply, Closed>,
-        facts: &mut broadcast::Receiver<Arc<Event>>,
+        events: &mut broadcast::Receiver<Arc<Event>>,
     ) -> Result<(), Refused> {
         let why = match reply {
             Ok(Reply::Error(ErrorKind::StartFailed)) => {
-                let facts = std::iter::from_fn(|| {
+                let events = std::iter::from_fn(|| {
                     loop {
-                        match facts.try_recv() {
+                        match events.try_recv() {
                             // A lagged receiver still has the newest events, and the failure is
                             // among them.
                             Err(TryRecvError::Lagged(_)) => {}
-                            fact => return fact.ok(),
+                            event => return event.ok(),
                         }
                     }
                 });
-                let own = facts
-                    .filter(|fact| is_within(&fact.path, path))
-                    .filter_map(|fact| start_failure(&fact));
+                let own = events
+                    .filter(|event| is_within(&event.path, path))
+                    .filter_map(|event| start_failure(&event));
                 own.last()
                     .map_or_else(|| ErrorKind::StartFailed.clause().to_owned(), |(_, why)| why)
             }
@@ -770,9 +773,9 @@ fn has_terminated(view: &View) -> bool {
 
 /// Returns the path and the reason if this event reports a child's own failed start, as opposed to
 /// a failure below a supervisor.
-pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
-    let is_own = fact.has_kind(EventKind::StartFailed) && fact.is_failure();
-    is_own.then(|| (fact.path.clone(), with_output(fact.outcome(), &fact.last_lines())))
+pub(super) fn start_failure(event: &Event) -> Option<(String, String)> {
+    let is_own = event.has_kind(EventKind::StartFailed) && event.is_failure();
+    is_own.then(|| (event.path.clone(), with_output(event.outcome(), &event.last_lines())))
 }
 
 pub(super) fn requester() -> Who {
@@ -851,7 +854,10 @@ impl Statuses {
         }
 
         let view = self.handle.view();
-        let before = self.version.replace(view.version);
-        (before != self.version).then_some(view)
+        if self.version == Some(view.version) {
+            return None;
+        }
+        self.version = Some(view.version);
+        Some(view)
     }
 }

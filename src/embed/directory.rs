@@ -143,7 +143,8 @@ impl Directory {
         // The file is locked before it appears, or another program would take its owner for dead.
         let draft = path.with_extension("draft");
         atomic_file::replace_unsynced(&draft, serde_json::to_vec(owner)?, atomic_file::PRIVATE)?;
-        self.owner_lock.insert(File::options().write(true).open(&draft)?).lock()?;
+        let file = File::options().write(true).open(&draft)?;
+        self.owner_lock.insert(file).lock()?;
         fs::rename(draft, path)
     }
 
@@ -155,13 +156,13 @@ impl Directory {
 
         run_state::watch(path, || {
             let mut directory = directory.borrow_mut();
-            if directory.owner_lock.is_some() && !directory.path.join(OWNER_FILE).exists() {
-                let _ = directory.set_owner(Some(owner)).inspect_err(|error| {
-                    tracing::warn!(
-                        "cannot restore the run state in {}: {error}",
-                        directory.path.display()
-                    );
-                });
+            let is_deleted =
+                directory.owner_lock.is_some() && !directory.path.join(OWNER_FILE).exists();
+            if is_deleted && let Err(error) = directory.set_owner(Some(owner)) {
+                tracing::warn!(
+                    "cannot restore the run state in {}: {error}",
+                    directory.path.display()
+                );
             }
             restore();
         })
@@ -207,7 +208,9 @@ impl Directory {
                 owner.former_owner_of(path).is_some_and(|former| owner.succeeds(&former))
             })
             .collect();
-        previous.extend(owner.former_owner_of(&self.path).map(|_| self.path.clone()));
+        if owner.former_owner_of(&self.path).is_some() {
+            previous.push(self.path.clone());
+        }
 
         for directory in previous {
             wait_for_keeper(&directory, &owner.tree).await?;

@@ -392,7 +392,8 @@ impl Control {
         child: NewChild,
         role: Role,
     ) -> Result<ChildHandle, Refused> {
-        let (control, above) = (self.clone(), supervisor.to_owned());
+        let control = self.clone();
+        let above = supervisor.to_owned();
         let call = boxed(async move { control.add_and_confirm(verb, &above, child, role).await });
         self.carry_out(verb, supervisor, call).await
     }
@@ -404,7 +405,7 @@ impl Control {
         child: NewChild,
         role: Role,
     ) -> Result<ChildHandle, Refused> {
-        let facts = self.handle.record().follow_facts();
+        let events = self.handle.record().follow_facts();
         let id = match &child {
             NewChild::Branch(branch) if role != Role::Device => {
                 branch.child.as_ref().map(|it| it.id.clone())
@@ -424,7 +425,7 @@ impl Control {
             supervised: self.supervised.clone(),
             tasks: self.stops.tasks.clone(),
         };
-        let confirmed = self.confirm_addition(verb, supervisor, &handle, reply, facts).await;
+        let confirmed = self.confirm_addition(verb, supervisor, &handle, reply, events).await;
 
         // A supervisor that is stopping replies at once, but the job may yet return a value.
         if confirmed.is_err() && accepted.is_some() && role == Role::Job {
@@ -441,7 +442,7 @@ impl Control {
         supervisor: &str,
         ChildHandle { path, child, .. }: &ChildHandle,
         reply: impl Future<Output = Result<Reply, InstanceError>>,
-        mut facts: broadcast::Receiver<Arc<Event>>,
+        mut events: broadcast::Receiver<Arc<Event>>,
     ) -> Result<(), Refused> {
         let refused = |why: String| Refused { verb, path: path.to_owned(), why };
 
@@ -463,7 +464,7 @@ impl Control {
                 return Err(refused(why));
             }
         };
-        self.reply_to_result(verb, path, reply, &mut facts)?;
+        self.reply_to_result(verb, path, reply, &mut events)?;
 
         // Once the child has ended, the records at its path may belong to another child.
         let verdict = tokio::select! {

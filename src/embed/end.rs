@@ -209,7 +209,8 @@ impl Running {
     }
 
     async fn stop_after(self, work: Outcome) -> Result<(), FinishError> {
-        let (control, work) = (self.control(), work.err());
+        let control = self.control();
+        let work = work.err();
         control.shut_down();
         let tree = self.wait().await.err();
         let failed_stops = control.stops.failures(|role| role == Role::Device);
@@ -310,10 +311,10 @@ fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     };
     let mut text =
         cause.as_ref().and_then(Cause::give_up_text).unwrap_or_else(|| "a child failed".to_owned());
-    if cause
+    let has_returned_ok = cause
         .as_ref()
-        .is_some_and(|cause| *cause.innermost() == Cause::of_exit(Exit::Reason(Reason::Normal)))
-    {
+        .is_some_and(|cause| *cause.innermost() == Cause::of_exit(Exit::Reason(Reason::Normal)));
+    if has_returned_ok {
         text.push_str(
             "; a task that returns `Ok` is restarted, so await `stopped()` in it or change its `restart`",
         );

@@ -35,8 +35,8 @@ pub(super) type Subscribers = broadcast::Sender<Arc<Event>>;
 /// supervisor's report ends with the failure that it is about.
 #[derive(Debug)]
 pub struct Events {
-    facts: broadcast::Receiver<Arc<Event>>,
-    /// Closed when the tree is no longer supervised. Without it, `facts` itself is closed then.
+    receiver: broadcast::Receiver<Arc<Event>>,
+    /// Closed when the tree is no longer supervised. Without it, `receiver` itself is closed then.
     supervised: Option<watch::Receiver<()>>,
     last_seq: Option<u64>,
     missed: u64,
@@ -45,10 +45,10 @@ pub struct Events {
 
 impl Events {
     pub(super) fn new(
-        facts: broadcast::Receiver<Arc<Event>>,
+        receiver: broadcast::Receiver<Arc<Event>>,
         supervised: Option<watch::Receiver<()>>,
     ) -> Events {
-        Events { facts, supervised, last_seq: None, missed: 0, texts: EventTexts::default() }
+        Events { receiver, supervised, last_seq: None, missed: 0, texts: EventTexts::default() }
     }
 
     /// Waits for the next event. Returns `None` when the tree is no longer supervised and all its
@@ -76,17 +76,19 @@ impl Events {
             let next = match &self.supervised {
                 Some(supervised) => tokio::select! {
                     biased;
-                    next = self.facts.recv() => next,
+                    next = self.receiver.recv() => next,
                     // The last events may have been sent since the channel was polled.
-                    () = supervision_ended(supervised) => if self.facts.is_empty() { return None } else { continue },
+                    () = supervision_ended(supervised) => if self.receiver.is_empty() { return None } else { continue },
                 },
-                None => self.facts.recv().await,
+                None => self.receiver.recv().await,
             };
             match next {
                 Ok(event) => {
                     // A gap in the numbers also reveals events that the forwarder has missed.
-                    let last = self.last_seq.replace(event.seq);
-                    self.missed += last.map_or(0, |last| event.seq.saturating_sub(last + 1));
+                    if let Some(last) = self.last_seq {
+                        self.missed += event.seq.saturating_sub(last + 1);
+                    }
+                    self.last_seq = Some(event.seq);
                     // The forwarder has already completed the events that it passes on.
                     return Some(if self.supervised.is_some() {
                         self.texts.complete(event)
@@ -168,8 +170,8 @@ impl EventTexts {
 
 /// Resolves when the tree is no longer supervised.
 pub(super) async fn supervision_ended(supervised: &watch::Receiver<()>) {
-    let mut life = supervised.clone();
-    while life.changed().await.is_ok() {}
+    let mut supervised = supervised.clone();
+    while supervised.changed().await.is_ok() {}
 }
 
 /// Returns a stream for a tree that has not started yet.
@@ -227,7 +229,8 @@ impl Forwarder {
                 // An error only means that all streams have been dropped.
                 let _ = subscribers.send(event.clone());
             }
-            let missed = events.missed() - std::mem::replace(&mut reported, events.missed());
+            let missed = events.missed() - reported;
+            reported = events.missed();
             if missed > 0 {
                 tracing::warn!(target: TARGET, missed, "{missed} events came too fast to be logged");
             }

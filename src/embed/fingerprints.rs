@@ -33,16 +33,17 @@ pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Fingerp
         .clone()
         .map(|worker| (worker.path.clone(), fingerprint(worker, &own)))
         .collect_map();
-    let had = std::fs::read(state.join(FILE)).unwrap_or_default();
-    let mut had: BTreeMap<String, String> = serde_json::from_slice(&had).unwrap_or_default();
-    had.retain(|path, had| wanted.get(path).is_some_and(|wanted| wanted != had));
-    let former = services.filter(|worker| had.contains_key(&worker.path));
+    let stored = std::fs::read(state.join(FILE)).unwrap_or_default();
+    let mut outdated: BTreeMap<String, String> =
+        serde_json::from_slice(&stored).unwrap_or_default();
+    outdated.retain(|path, old| wanted.get(path).is_some_and(|wanted| wanted != old));
+    let former = services.filter(|worker| outdated.contains_key(&worker.path));
     let former = former.map(|worker| (worker.path.clone(), worker.clone())).collect_map();
-    let kept = Fingerprints { state: state.to_owned(), services: wanted };
-    let mut now = kept.services.clone();
-    now.extend(had);
-    write(state, &now)?;
-    Ok((Applied::with_former_plans(former), kept))
+    let fingerprints = Fingerprints { state: state.to_owned(), services: wanted };
+    let mut running = fingerprints.services.clone();
+    running.extend(outdated);
+    write(state, &running)?;
+    Ok((Applied::with_former_plans(former), fingerprints))
 }
 
 impl Fingerprints {

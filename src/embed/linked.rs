@@ -38,7 +38,9 @@ impl Links {
 
     /// Kills the linked actors, including those that are already stopping, which ractor spares.
     pub(super) fn kill(&self) {
-        self.actors.locked().values().for_each(ActorCell::kill);
+        for actor in self.actors.locked().values() {
+            actor.kill();
+        }
     }
 
     /// Waits until all linked actors have exited.
@@ -69,24 +71,28 @@ fn linked_to(actor: &ActorCell) -> HashMap<ActorId, ActorCell> {
 }
 
 /// Notes the linked actors when a method returns, panics or is cancelled.
-struct NoteOnDrop<'a>(&'a Links, Option<ActorCell>);
+struct NoteOnDrop<'a> {
+    links: &'a Links,
+    /// `None` if nothing needs to be noted.
+    actor: Option<ActorCell>,
+}
 
 impl Drop for NoteOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(actor) = &self.1 {
+        if let Some(actor) = &self.actor {
             // The actor has not exited yet, so an actor that is missing now has exited or was
             // unlinked on purpose.
-            *self.0.actors.locked() = linked_to(actor);
+            *self.links.actors.locked() = linked_to(actor);
         }
     }
 }
 
 /// The program's actor, whose methods run as a part of its task.
-pub(super) struct Tracked<A: Actor>(
-    pub(super) A,
-    pub(super) Arc<Links>,
-    pub(super) Arc<Mailbox<A::Msg>>,
-);
+pub(super) struct Tracked<A: Actor> {
+    pub(super) actor: A,
+    pub(super) links: Arc<Links>,
+    pub(super) mailbox: Arc<Mailbox<A::Msg>>,
+}
 
 #[ractor::actor(message = A::Msg, state = A::State, arguments = A::Arguments)]
 impl<A: Actor> Tracked<A> {
@@ -95,8 +101,8 @@ impl<A: Actor> Tracked<A> {
         myself: ActorRef<A::Msg>,
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
-        let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.2.task.supervise(self.0.pre_start(myself, arguments)).await
+        let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
+        self.mailbox.task.supervise(self.actor.pre_start(myself, arguments)).await
     }
 
     async fn post_start(
@@ -104,8 +110,8 @@ impl<A: Actor> Tracked<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.2.task.supervise(self.0.post_start(myself, state)).await
+        let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
+        self.mailbox.task.supervise(self.actor.post_start(myself, state)).await
     }
 
     async fn handle(
@@ -114,18 +120,18 @@ impl<A: Actor> Tracked<A> {
         message: A::Msg,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        let Some(own) = self.2.begin(&myself) else {
-            self.2.count_dropped();
+        let Some(own) = self.mailbox.begin(&myself) else {
+            self.mailbox.count_dropped();
             return Ok(());
         };
 
-        *self.1.failure.locked() = None;
-        let mut note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        let outcome = self.2.unless_killed(self.0.handle(own, message, state)).await;
-        self.2.end(&myself, outcome)?;
+        *self.links.failure.locked() = None;
+        let mut note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
+        let outcome = self.mailbox.unless_killed(self.actor.handle(own, message, state)).await;
+        self.mailbox.end(&myself, outcome)?;
 
         // The actor goes on, and an actor that it has spawned announces itself with an event.
-        note.1.take();
+        note.actor = None;
         Ok(())
     }
 
@@ -135,7 +141,7 @@ impl<A: Actor> Tracked<A> {
         event: SupervisionEvent,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
+        let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
         let failure = match &event {
             SupervisionEvent::ActorFailed(linked, error) => {
                 let name = linked.get_name().unwrap_or_else(|| linked.get_id().to_string());
@@ -144,10 +150,11 @@ impl<A: Actor> Tracked<A> {
             _ => None,
         };
 
-        let Some(own) = self.2.begin(&myself) else { return Ok(()) };
-        let outcome = self.2.unless_killed(self.0.handle_supervisor_evt(own, event, state)).await;
-        self.2.end(&myself, outcome)?;
-        *self.1.failure.locked() = failure.map(|text| (text, clock::now()));
+        let Some(own) = self.mailbox.begin(&myself) else { return Ok(()) };
+        let outcome =
+            self.mailbox.unless_killed(self.actor.handle_supervisor_evt(own, event, state)).await;
+        self.mailbox.end(&myself, outcome)?;
+        *self.links.failure.locked() = failure.map(|text| (text, clock::now()));
         Ok(())
     }
 
@@ -156,13 +163,13 @@ impl<A: Actor> Tracked<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.1.failure.locked().take_if(|(_, at)| clock::now().since(*at) > STOP_DELAY);
-        let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
+        self.links.failure.locked().take_if(|(_, at)| clock::now().since(*at) > STOP_DELAY);
+        let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
 
-        self.2.take_failure()?;
-        if self.2.task.is_aborted() {
+        self.mailbox.take_failure()?;
+        if self.mailbox.task.is_aborted() {
             return Ok(());
         }
-        self.2.unless_killed(self.0.post_stop(myself, state)).await
+        self.mailbox.unless_killed(self.actor.post_stop(myself, state)).await
     }
 }

@@ -36,9 +36,10 @@ struct State<M> {
 
 impl<M: Message> State<M> {
     fn close(&mut self, actor: &ActorRef<M>) {
-        if std::mem::replace(&mut self.is_closing, true) {
+        if self.is_closing {
             return;
         }
+        self.is_closing = true;
 
         let substitute = ActorRuntime::spawn_instant(None, Substitute::<M>(PhantomData), ());
         self.substitute = substitute.ok().map(|(substitute, _)| substitute);
@@ -74,7 +75,10 @@ impl<M: Message> Mailbox<M> {
 
         let mut state = self.state.locked();
         state.is_handling = state.failure.is_none() && !is_over;
-        state.is_handling.then(|| state.substitute.as_ref().unwrap_or(actor).clone())
+        if !state.is_handling {
+            return None;
+        }
+        Some(state.substitute.as_ref().unwrap_or(actor).clone())
     }
 
     pub(super) fn count_dropped(&self) {
@@ -111,7 +115,8 @@ impl<M: Message> Mailbox<M> {
     /// Returns the number of dropped messages and the substitute, after the actor has exited.
     pub(super) fn finish(&self) -> (u64, Option<ActorRef<M>>) {
         let mut state = self.state.locked();
-        (if state.is_closing { state.dropped } else { 0 }, state.substitute.take())
+        let dropped = if state.is_closing { state.dropped } else { 0 };
+        (dropped, state.substitute.take())
     }
 }
 

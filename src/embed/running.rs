@@ -142,7 +142,7 @@ pub struct Running {
 }
 
 pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
-    let steers = builder.on_control.take();
+    let on_control = builder.on_control.take();
     let subscribers = builder.subscribers.take();
     let mut prepared = builder.prepare()?;
     // The program's threads read the history too, and their working directory may change.
@@ -158,13 +158,13 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let outlives = prepared.options.outlives;
     let predecessors = boxed(dropped::stopped(&root));
 
-    let (begun, begins) = oneshot::channel();
+    let (begun, start_result) = oneshot::channel();
     let (needed, unneeded) = oneshot::channel();
     let (end, ended) = oneshot::channel();
-    let (going, thread_exited) = watch::channel(());
+    let (thread_alive, thread_exited) = watch::channel(());
     let dropped = NoteOnDrop { tree: root.clone(), thread: thread_exited };
     let thread = spawn_library_thread("woodward", move || {
-        let _going = going;
+        let _thread_alive = thread_alive;
         let _spawner = spawner;
         // Services start in the keeper's working directory, so their relative paths must be
         // resolved there.
@@ -182,7 +182,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
 
     let failed = |_| Err(io_error("start the dispatcher")(io::Error::other("it has failed")));
     let Started { control, last_old_event, fingerprints } =
-        match begins.await.unwrap_or_else(failed) {
+        match start_result.await.unwrap_or_else(failed) {
             Ok(started) => started,
             Err(error) => {
                 supervision_ended(&dropped.thread).await;
@@ -192,8 +192,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     if follows_signals {
         signals::follow(control.clone());
     }
-    if let Some(steers) = steers {
-        steers(control.clone());
+    if let Some(on_control) = on_control {
+        on_control(control.clone());
     }
 
     let running = Running {
@@ -258,7 +258,10 @@ fn run_thread(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (mut directory, runtime) = match (directory, runtime.map_err(io_error("start a runtime"))) {
         (Ok(directory), Ok(runtime)) => (directory, runtime),
-        (Err(error), _) | (_, Err(error)) => return drop(begun.send(Err(error))),
+        (Err(error), _) | (_, Err(error)) => {
+            let _ = begun.send(Err(error));
+            return;
+        }
     };
     let owner = Owner::new(&prepared.plan.tree.id, &prepared.options);
 
@@ -287,7 +290,7 @@ fn run_thread(
         };
 
         let (tree, started) = match hosted {
-            Ok(begun) => begun,
+            Ok(hosted) => hosted,
             Err(error) => {
                 // The caller may have dropped the `start` future.
                 let _ = begun.send(Err(error));
@@ -315,6 +318,32 @@ fn run_thread(
     }
 }
 
+/// Opens the history and the logs.
+fn open_record(
+    os: &Os,
+    state: &Path,
+    console: bool,
+    history: Option<PathBuf>,
+) -> Result<Record, StartError> {
+    let places =
+        Places { console, copies_to_console: console, ..Places::new(state.to_owned(), history) };
+    Record::open(places, Some(os.clone())).map_err(io_error("open the history and logs"))
+}
+
+/// Opens the socket on which services send sd_notify messages.
+fn open_notify_server(os: &Os, state: &Path) -> Result<NotifyServer, StartError> {
+    let settings = crate::settings::load(&[]);
+    let is_confined =
+        settings.is_ok_and(|it| !it.settings.runtime_directory.as_os_str().is_empty());
+    let notify = NotifyServer::open_confined(os, &state.join(notify::FILE), is_confined, |_| ());
+    notify.map_err(io_error("listen for sd_notify"))
+}
+
+/// Opens the control socket.
+fn listen(socket: &Path) -> Result<UnixListener, StartError> {
+    UnixListener::from_std(bind(socket, None)?).map_err(io_error("listen on the socket"))
+}
+
 /// The state of the supervision thread.
 struct Hosted {
     tasks: Tasks,
@@ -340,9 +369,9 @@ impl Hosted {
         let Prepared { plan, tasks, options } = prepared;
         let root: Arc<str> = Arc::from(&*plan.tree.id);
         let state = &directory.path.clone();
-        let ways =
+        let keeper_options =
             KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
-        let keeper = match hosted::start(state, ways) {
+        let keeper = match hosted::start(state, keeper_options) {
             Ok(keeper) => keeper,
             Err(KeeperError::StateInUse) => return Err(StartError::Taken(state.clone())),
             Err(KeeperError::CannotExecute(error)) => {
@@ -366,18 +395,12 @@ impl Hosted {
             os::keeper::last_stop::forget_all(state);
         }
 
-        let record_places = Places {
-            console: options.console,
-            copies_to_console: options.console,
-            ..Places::new(state.clone(), options.history)
-        };
-        let record = Record::open(record_places, Some(os.clone()))
-            .map_err(io_error("open the history and logs"))?;
+        let record = open_record(&os, state, options.console, options.history)?;
         let stops = Arc::new(Stops::new(tasks.clone()));
         record.set_observer(stops.clone());
         directory.release_when(stops.is_ending());
         let forwarded = forwarder.follow(&record, ending.supervised.subscribe());
-        let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
+        let last_old_event = record.facts("").last().map_or(0, |event| event.seq);
         if let Some(fallback) = keeper.fallback {
             record.fact(super::Event::note(
                 os::clock::wall(),
@@ -389,24 +412,13 @@ impl Hosted {
             ));
         }
 
-        let settings = crate::settings::load(&[]);
-        let is_confined =
-            settings.is_ok_and(|it| !it.settings.runtime_directory.as_os_str().is_empty());
-        let notify =
-            NotifyServer::open_confined(&os, &state.join(notify::FILE), is_confined, |_| ());
-        let notify = notify.map_err(io_error("listen for sd_notify"))?;
+        let notify = open_notify_server(&os, state)?;
         let restore_sockets = Rc::new(notify.restorer());
-        let listener = match &options.socket {
-            Some(socket) => Some(
-                UnixListener::from_std(bind(socket, None)?)
-                    .map_err(io_error("listen on the socket"))?,
-            ),
-            None => None,
-        };
+        let listener = options.socket.as_deref().map(listen).transpose()?;
         let (applied, fingerprints) = if options.outlives {
-            let (applied, kept) =
+            let (applied, fingerprints) =
                 fingerprints::compare(state, &plan).map_err(io_error("save the run state"))?;
-            (applied, Some(kept))
+            (applied, Some(fingerprints))
         } else {
             Default::default()
         };
@@ -454,8 +466,8 @@ impl Hosted {
 
         let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
-        let begun = Started { control, last_old_event, fingerprints };
-        Ok((Hosted { tasks, os, handle, ended, server, forwarded, restore_sockets }, begun))
+        let started = Started { control, last_old_event, fingerprints };
+        Ok((Hosted { tasks, os, handle, ended, server, forwarded, restore_sockets }, started))
     }
 
     /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if
@@ -489,8 +501,8 @@ impl Hosted {
             _ = &mut unneeded => None,
         };
         let is_needed = first.is_some();
-        let over = first.is_some() || !outlives;
-        if over {
+        let is_over = first.is_some() || !outlives;
+        if is_over {
             let last = match first {
                 Some(last) => last,
                 None => {
@@ -515,8 +527,14 @@ impl Hosted {
             // Flush first, because the program may exit as soon as it gets the result.
             handle.durable().flush().await;
             handle.record().flush().await;
-            // If no result is sent, the receiver reports `Lost`. The receiver may already be gone.
-            let _ = last.map(|(_, how)| ending.end.send(how));
+            match last {
+                Some((_, how)) => {
+                    // The receiver may already be gone.
+                    let _ = ending.end.send(how);
+                }
+                // The receiver reports `Lost` when the channel closes without a result.
+                None => drop(ending.end),
+            }
         }
 
         drop(ending.supervised);
@@ -532,13 +550,13 @@ impl Hosted {
         let _ = tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await;
 
         handle.refuse_requests();
-        os.disconnect(over);
+        os.disconnect(is_over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the
         // program may start many trees.
         for row in handle.view().rows() {
             os.forget(&row.path);
         }
-        over
+        is_over
     }
 }
 
@@ -632,10 +650,13 @@ impl Running {
         let mut statuses = self.control.statuses();
         loop {
             let view = statuses.changed().await;
-            let mut facts = self.handle().record().facts(root);
-            facts.retain(|fact| fact.seq > known);
-            if facts.iter().any(|fact| fact.has_kind(EventKind::StartFailed) && fact.path == root) {
-                let first = facts.iter().rev().find_map(|fact| start_failure(fact));
+            let mut events = self.handle().record().facts(root);
+            events.retain(|event| event.seq > known);
+            let has_failed = events
+                .iter()
+                .any(|event| event.has_kind(EventKind::StartFailed) && event.path == root);
+            if has_failed {
+                let first = events.iter().rev().find_map(|event| start_failure(event));
                 let (path, why) =
                     first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
                 return Err(StartError::First { path, why });
@@ -781,17 +802,17 @@ impl Deref for Running {
 /// readiness has been executed, and no failed start is still being handled.
 fn has_started(view: &View) -> bool {
     let workers = || view.rows().filter(|row| row.kind != Kind::Supervisor);
-    let is_on_its_way = |row: &Row| match row.state {
+    let is_in_transition = |row: &Row| match row.state {
         State::Starting => row.pid.is_none() && row.kind != Kind::Task,
         // A start has failed, and the event that names the child comes only after this stop.
         State::Stopping => true,
         _ => false,
     };
     let holds_up = |row: &Row| !matches!(row.state, State::Waiting | State::Up | State::Done);
-    let waits = workers().any(|row| row.state == State::Waiting);
+    let has_waiting = workers().any(|row| row.state == State::Waiting);
     match view.rows().next().map(|root| root.state) {
         Some(State::Stopped | State::Parked) => true,
         Some(State::Stopping) | None => false,
-        Some(_) => !workers().any(is_on_its_way) && (!waits || workers().any(holds_up)),
+        Some(_) => !workers().any(is_in_transition) && (!has_waiting || workers().any(holds_up)),
     }
 }

@@ -95,9 +95,10 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
             }
             Some(signal) = signals.next() => {
                 // A terminal that closes can send SIGHUP twice, which is not a request to kill.
-                if std::mem::replace(&mut is_stopping, true) && signal == StopSignal::Hangup {
+                if is_stopping && signal == StopSignal::Hangup {
                     continue;
                 }
+                is_stopping = true;
                 if requested_at.is_some_and(|at| at.elapsed() < SAME_REQUEST) {
                     continue;
                 }

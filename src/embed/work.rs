@@ -77,12 +77,12 @@ impl<F: Future<Output = Outcome>> Work<F> {
     /// Returns whether the error, or one of its sources, is what a call returns when the tree stops
     /// during it.
     pub(super) fn is_interrupted_by(&self, error: &(dyn Error + 'static)) -> bool {
-        let of_actors = [ActorError::NotRunning, ActorError::Timeout, ActorError::NoReply]
+        let actor_errors = [ActorError::NotRunning, ActorError::Timeout, ActorError::NoReply]
             .map(|it| it.to_string());
         causes(error).any(|error| {
             let text = error.to_string();
             is_interruption(error)
-                || of_actors.contains(&text)
+                || actor_errors.contains(&text)
                 || self.calls.locked().interruptions.contains(&text)
         })
     }

@@ -354,7 +354,9 @@ impl<K: Worker> Child<K> {
         let work = self.kind.work();
         work.plan.ready = Some(condition.definition);
         work.worker.ready.within = Some(within);
-        work.checks.extend(condition.closure.map(|check| (format!("{CHECK_PREFIX}ready"), check)));
+        if let Some(check) = condition.closure {
+            work.checks.push((format!("{CHECK_PREFIX}ready"), check));
+        }
         self
     }
 
@@ -380,7 +382,9 @@ impl<K: Worker> Child<K> {
         let Checks(checks) = checks.into();
         let work = self.kind.work();
         work.plan.health = Some(checks.definition);
-        work.checks.extend(checks.closure.map(|check| (format!("{CHECK_PREFIX}health"), check)));
+        if let Some(check) = checks.closure {
+            work.checks.push((format!("{CHECK_PREFIX}health"), check));
+        }
         self
     }
 
@@ -461,7 +465,9 @@ impl<K: Worker> Child<K> {
         };
         let work = self.kind.work();
         work.plan.busy = Some(Box::new(Busy::new(probe, max)));
-        work.checks.extend(condition.closure.map(|check| (name, check)));
+        if let Some(check) = condition.closure {
+            work.checks.push((name, check));
+        }
         self
     }
 

@@ -32,15 +32,15 @@ pub struct BuildError {
 /// Validates a tree and converts it into a plan. Its task functions and checks are added to
 /// `tasks`.
 pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
-    let mut builder = Planner::default();
+    let mut planner = Planner::default();
     validate_id(&tree.id, &tree.id)?;
-    let root = builder.supervisor(tree, &tree.id)?;
+    let root = planner.supervisor(tree, &tree.id)?;
     let shutdown = match tree.shutdown {
         Shutdown::Time(time) => Some(time),
         Shutdown::BrutalKill | Shutdown::Infinity => None,
     };
     let tree = spec::Tree { id: tree.id.as_str().into(), root, shutdown, seed: 0 };
-    let Planner { workers, supervisors, mut branch } = builder;
+    let Planner { workers, supervisors, mut branch } = planner;
     branch.register_tasks(tasks);
     Ok(Plan {
         tree,
@@ -59,9 +59,9 @@ pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<
 /// Validates a child and converts it into a subtree that can be added below the supervisor at the
 /// path `above`.
 pub(in crate::embed) fn to_branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
-    let mut builder = Planner::default();
-    let child = builder.child(child, above)?;
-    let Planner { workers, branch, .. } = builder;
+    let mut planner = Planner::default();
+    let child = planner.child(child, above)?;
+    let Planner { workers, branch, .. } = planner;
     Ok(Branch { workers, child: Some(child), ..branch })
 }
 
@@ -76,30 +76,30 @@ struct Planner {
 
 impl Planner {
     fn supervisor(&mut self, of: &Supervisor, path: &str) -> Result<spec::Supervisor, BuildError> {
-        let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
+        let invalid = |why: String| Err(BuildError { path: path.to_owned(), why });
         self.supervisors
             .push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
 
         let flags = spec::Supervisor { retry_after: of.retry_after, ..of.kind.flags.clone() };
         if flags.retry_after.is_some() && flags.exhausted != Exhausted::Park {
-            return wrong("it has `retry_after`, but its `exhausted` is not `Park`".to_owned());
+            return invalid("it has `retry_after`, but its `exhausted` is not `Park`".to_owned());
         }
 
         let mut children: Vec<spec::Child> = Vec::new();
         for child in &of.kind.children {
-            let made = self.child(child, path)?;
-            if children.iter().any(|known| known.id == made.id) {
-                return wrong(format!("two children are called {:?}", made.id));
+            let added = self.child(child, path)?;
+            if children.iter().any(|known| known.id == added.id) {
+                return invalid(format!("two children are called {:?}", added.id));
             }
-            let can_end = made.restart != Restart::Permanent
+            let can_end = added.restart != Restart::Permanent
                 && of.kind.flags.auto_shutdown != AutoShutdown::Never;
-            if made.significant && !can_end {
-                return wrong(format!(
+            if added.significant && !can_end {
+                return invalid(format!(
                     "{:?} is significant, but it is permanent or its supervisor has no auto_shutdown",
-                    made.id
+                    added.id
                 ));
             }
-            children.push(made);
+            children.push(added);
         }
 
         if of.kind.flags.strategy == Strategy::SimpleOneForOne {
@@ -109,33 +109,33 @@ impl Planner {
                     let children = spec::Children::Template(Box::new(child));
                     Ok(spec::Supervisor { children, ..flags })
                 }
-                None => wrong(
+                None => invalid(
                     "simple_one_for_one needs exactly one service or task as its template"
                         .to_owned(),
                 ),
             };
         }
 
-        let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
-        let named =
+        let is_unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
+        let dependencies =
             || children.iter().flat_map(|child| child.after.iter().chain(child.optional_after()));
-        if let Some(id) = named().map(|id| &**id).find(unknown) {
-            return wrong(format!("a child must start after {id:?}, which does not exist"));
+        if let Some(id) = dependencies().map(|id| &**id).find(is_unknown) {
+            return invalid(format!("a child must start after {id:?}, which does not exist"));
         }
         for child in &children {
             if let Some(id) = child.optional_after().iter().find(|id| child.after.contains(id)) {
-                return wrong(format!(
+                return invalid(format!(
                     "{:?} has {id:?} in both `after` and `optional_after`",
                     child.id
                 ));
             }
         }
         if outline::is_cyclic(&children) {
-            return wrong("its children have a dependency cycle".to_owned());
+            return invalid("its children have a dependency cycle".to_owned());
         }
 
-        let ordered = named().next().is_some();
-        let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
+        let has_dependencies = dependencies().next().is_some();
+        let order = if has_dependencies { Order::Dependencies } else { of.kind.flags.order };
         Ok(spec::Supervisor { order, children: spec::Children::List(children), ..flags })
     }
 
