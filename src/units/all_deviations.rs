@@ -30,7 +30,7 @@ pub(crate) enum Weight {
 }
 
 /// A deviation that follows from the plan.
-struct Planned {
+struct PlanDeviation {
     name: &'static str,
     weight: Weight,
     means: &'static str,
@@ -38,32 +38,32 @@ struct Planned {
     paths: fn(&Plan) -> Vec<String>,
 }
 
-const PLANNED: &[Planned] = &[
-    Planned {
+const PLAN_DEVIATIONS: &[PlanDeviation] = &[
+    PlanDeviation {
         name: "no-busy",
         weight: Weight::Major,
         means: "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`",
         paths: |plan| with_worker(plan, |worker| worker.busy.is_some()),
     },
-    Planned {
+    PlanDeviation {
         name: DEPENDENTS_COUNT,
         weight: Weight::Notable,
         means: "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit",
         paths: counted_dependents,
     },
-    Planned {
+    PlanDeviation {
         name: TRANSIENT_STAYS_DOWN,
         weight: Weight::Notable,
         means: "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start",
         paths: transient_supervisors,
     },
-    Planned {
+    PlanDeviation {
         name: "restart-stops-first",
         weight: Weight::Notable,
         means: "while a dependency is down, systemctl restart stops the service before it fails; woodward would refuse",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
-    Planned {
+    PlanDeviation {
         name: "setup-failure-succeeds",
         weight: Weight::Notable,
         means: "under `one_for_all`, systemctl start exits with 0 if a service's user or directory is missing; check with woodward is-up",
@@ -71,7 +71,7 @@ const PLANNED: &[Planned] = &[
             supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll)
         },
     },
-    Planned {
+    PlanDeviation {
         name: "log-rotation",
         weight: Weight::Notable,
         means: "a log file that was moved is not reopened; use logrotate with copytruncate",
@@ -79,31 +79,31 @@ const PLANNED: &[Planned] = &[
             with_worker(plan, |it| it.outputs().any(|output| matches!(output, Output::File { .. })))
         },
     },
-    Planned {
+    PlanDeviation {
         name: "fewer-alerts",
         weight: Weight::Notable,
         means: "a health check with `action = \"report\"` shows in woodward status and the metrics, but sends no alert",
         paths: |plan| with_worker(plan, |worker| worker.probing().reports_only),
     },
-    Planned {
+    PlanDeviation {
         name: "fewer-alerts",
         weight: Weight::Common,
         means: "alerts report only parked services, failed jobs or mounts, and supervisors that stay down after giving up",
         paths: |plan| vec![plan.tree.id.to_string()],
     },
-    Planned {
+    PlanDeviation {
         name: "start-does-not-wait",
         weight: Weight::Common,
         means: "systemctl start returns as soon as the unit itself is ready; to wait for more, use woodward is-up --wait",
         paths: |plan| vec![plan.tree.id.to_string()],
     },
-    Planned {
+    PlanDeviation {
         name: "leftovers-killed",
         weight: Weight::Common,
         means: "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`",
         paths: |plan| with_worker(plan, WorkerPlan::signals_leftovers),
     },
-    Planned {
+    PlanDeviation {
         name: "hook-rules",
         weight: Weight::Common,
         means: "hooks follow systemd's rules for exit statuses and for when `after_stop` runs",
@@ -113,19 +113,19 @@ const PLANNED: &[Planned] = &[
             })
         },
     },
-    Planned {
+    PlanDeviation {
         name: "sockets-while-down",
         weight: Weight::Common,
         means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",
         paths: |plan| with_worker(plan, |worker| !worker.listen.is_empty()),
     },
-    Planned {
+    PlanDeviation {
         name: "late-blame",
         weight: Weight::Common,
         means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; a running dependency that fails its health check holds back no start",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
-    Planned {
+    PlanDeviation {
         name: "weaker-after",
         weight: Weight::Notable,
         means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait",
@@ -136,19 +136,19 @@ const PLANNED: &[Planned] = &[
             })
         },
     },
-    Planned {
+    PlanDeviation {
         name: optional::DEVIATION,
         weight: Weight::Notable,
         means: optional::EFFECT,
         paths: optional::supervisors_with_deviation,
     },
-    Planned {
+    PlanDeviation {
         name: "follower-rules",
         weight: Weight::Common,
         means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
         paths: |plan| with_child(plan, |child| !child.restart_with().is_empty()),
     },
-    Planned {
+    PlanDeviation {
         name: "apply-restarts-temporary",
         weight: Weight::Common,
         means: "units apply restarts a running `temporary` service that has changed",
@@ -159,9 +159,9 @@ const PLANNED: &[Planned] = &[
 /// Returns the names that `--accept` allows.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
-    let planned = PLANNED.iter().map(|planned| planned.name);
+    let of_plan = PLAN_DEVIATIONS.iter().map(|deviation| deviation.name);
     let all =
-        rendered.chain(planned).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
+        rendered.chain(of_plan).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
 
     let mut seen = BTreeSet::new();
     all.filter(move |name| seen.insert(*name))
@@ -232,7 +232,7 @@ pub(crate) fn find<'a>(
         });
     }
 
-    for &Planned { name, weight, means, paths } in PLANNED {
+    for &PlanDeviation { name, weight, means, paths } in PLAN_DEVIATIONS {
         let paths = paths(plan).into_iter().filter(|path| is_native(path));
         all.extend(paths.map(|path| Occurrence { name, weight, path, text: means }));
     }
@@ -297,7 +297,9 @@ fn supervisors(plan: &Plan, matches: &dyn Fn(&Supervisor, Restart) -> bool) -> V
                 open.push((below, child.restart, format!("{path}/{}", child.id)));
             }
         }
-        found.extend(matches(supervisor, restart).then_some(path));
+        if matches(supervisor, restart) {
+            found.push(path);
+        }
     }
     found
 }

@@ -110,8 +110,8 @@ fn choose_modes(
         };
 
         for (path, reason) in more {
-            let ends_all = path != *plan.tree.id && has_essential(plan, &path);
-            let (path, reason) = if ends_all {
+            let needs_whole_tree = path != *plan.tree.id && has_essential(plan, &path);
+            let (path, reason) = if needs_whole_tree {
                 (
                     plan.tree.id.to_string(),
                     format!(

@@ -51,19 +51,19 @@ const SUPERVISOR_KEYS: &[&str] =
 /// Explains each line of a unit. `rendered` is what the tree generates now. `whole` is true if the
 /// file has not been edited since it was generated.
 pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Explained> {
-    let mut left: Vec<_> = rendered.into_iter().flat_map(|unit| &unit.lines).collect();
+    let mut unmatched: Vec<_> = rendered.into_iter().flat_map(|unit| &unit.lines).collect();
     let fragment = loaded.files.first().cloned().unwrap_or_default();
 
     let mut found = Vec::new();
     for assignment in &loaded.assignments {
-        let same = left.iter().position(|line| {
+        let position = unmatched.iter().position(|line| {
             line.key == assignment.key
                 && line.section.to_string() == assignment.section
                 && line.value == assignment.value
         });
-        let origin = match same {
+        let origin = match position {
             _ if assignment.file.name != fragment => Origin::DropIn,
-            Some(at) => Origin::Tree(attributed_reason(rendered, left.remove(at))),
+            Some(at) => Origin::Tree(attributed_reason(rendered, unmatched.remove(at))),
             None if assignment.section == "X-Woodward"
                 && MARKER_KEYS.contains(&&*assignment.key) =>
             {
@@ -75,7 +75,7 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
         found.push(explained_line(assignment, origin));
     }
 
-    let missing = left.into_iter().map(|line| Explained {
+    let missing = unmatched.into_iter().map(|line| Explained {
         section: line.section.to_string(),
         key: line.key.to_owned(),
         value: line.value.clone(),

@@ -315,7 +315,8 @@ pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
         }
         all
     };
-    let (old, new) = (values(old), values(new));
+    let old = values(old);
+    let new = values(new);
     let keys: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
     keys.into_iter().filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
 }
@@ -346,12 +347,16 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
     };
     match (section, key) {
         ("Service", "ExecStart") => {
-            RunCommand::of(old).zip(RunCommand::of(new)).is_none_or(|(mut old, new)| {
-                if let Some((old, new)) = old.words.get_mut(2).zip(new.words.get(2)) {
-                    old.clone_from(new);
-                }
-                !old.can_become(&new)
-            })
+            let (Some(mut old), Some(new)) = (RunCommand::of(old), RunCommand::of(new)) else {
+                return true;
+            };
+            // The third word of `woodward run TREE` is the tree file, which may differ.
+            if let Some(old_file) = old.words.get_mut(2)
+                && let Some(new_file) = new.words.get(2)
+            {
+                old_file.clone_from(new_file);
+            }
+            !old.can_become(&new)
         }
         ("Service", "Environment") => differs(|line| (!line.contains(RELIES_ON)).then_some(line)),
         ("Service", "ExecStartPost") => differs(|line| {
@@ -384,7 +389,7 @@ pub(crate) fn forecast_with_pending(
     marked: &BTreeSet<String>,
     wanted: &BTreeSet<String>,
 ) -> Forecast {
-    let mut fates = Vec::new();
+    let mut changes = Vec::new();
     // A slice exists as long as it contains a unit, with or without a file.
     let gone: BTreeSet<String> = up
         .iter()
@@ -393,7 +398,7 @@ pub(crate) fn forecast_with_pending(
         .cloned()
         .collect();
     let stops = old.order(gone.iter().cloned());
-    fates.extend(stops.into_iter().rev().map(|unit| UnitChange {
+    changes.extend(stops.into_iter().rev().map(|unit| UnitChange {
         unit,
         what: What::Stop,
         because: Because::Gone,
@@ -448,10 +453,10 @@ pub(crate) fn forecast_with_pending(
     let by_systemd =
         new.propagate(&changed.keys().cloned().collect(), &stays, SYSTEMD_PROPAGATES_RESTART);
 
-    let mut begins: BTreeMap<String, (What, Because)> = BTreeMap::new();
+    let mut starts: BTreeMap<String, (What, Because)> = BTreeMap::new();
     for (name, follows) in restarted {
         let because = changed.get(&name).cloned().or(follows).unwrap_or(Because::Wanted);
-        begins.insert(name, (What::Restart, because));
+        starts.insert(name, (What::Restart, because));
     }
 
     // A restart pulls units in, as a start does. That of a follower leaves its stopped children
@@ -460,17 +465,17 @@ pub(crate) fn forecast_with_pending(
     let pulled = pulled.filter(|name| new.unit(name).is_some_and(|unit| !is_job(unit)));
     let wanted = pulled.chain(wanted.iter().cloned()).collect();
     for (name, because) in units_to_start(old, new, &stays, &wanted) {
-        begins.entry(name).or_insert((What::Start, because));
+        starts.entry(name).or_insert((What::Start, because));
     }
 
-    reread.retain(|fate| !begins.contains_key(&fate.unit) && !gone.contains(&fate.unit));
-    for unit in new.order(begins.keys().cloned()) {
-        if let Some((what, because)) = begins.remove(&unit) {
-            fates.push(UnitChange { unit, what, because });
+    reread.retain(|change| !starts.contains_key(&change.unit) && !gone.contains(&change.unit));
+    for unit in new.order(starts.keys().cloned()) {
+        if let Some((what, because)) = starts.remove(&unit) {
+            changes.push(UnitChange { unit, what, because });
         }
     }
-    fates.extend(reread);
-    Forecast { fates }
+    changes.extend(reread);
+    Forecast { fates: changes }
 }
 
 /// Returns whether a unit is in both models, and has not changed between a job and a service.
@@ -503,7 +508,7 @@ fn units_to_start(
             continue;
         }
 
-        let passing = is_job(unit) && !because.is_requested();
+        let is_unlisted = is_job(unit) && !because.is_requested();
         for (pulled, key) in new.pulls_by_key(&name) {
             let because = if is_new(&pulled) {
                 Because::New
@@ -512,7 +517,7 @@ fn units_to_start(
             };
             open.push((pulled, because));
         }
-        if !passing {
+        if !is_unlisted {
             found.insert(name, because);
         }
     }
@@ -528,16 +533,20 @@ impl Because {
 impl Forecast {
     /// Returns the names of the units with this effect, in order.
     pub fn of(&self, what: What) -> Vec<&str> {
-        self.fates.iter().filter(|fate| fate.what == what).map(|fate| fate.unit.as_str()).collect()
+        self.fates
+            .iter()
+            .filter(|change| change.what == what)
+            .map(|change| change.unit.as_str())
+            .collect()
     }
 
     /// Returns the units that restart because of their own changes. systemd propagates their
     /// restarts to the rest.
     pub fn roots(&self) -> Vec<&str> {
-        let direct = |fate: &&UnitChange| {
-            fate.what == What::Restart && matches!(fate.because, Because::Keys(_))
+        let direct = |change: &&UnitChange| {
+            change.what == What::Restart && matches!(change.because, Because::Keys(_))
         };
-        self.fates.iter().filter(direct).map(|fate| fate.unit.as_str()).collect()
+        self.fates.iter().filter(direct).map(|change| change.unit.as_str()).collect()
     }
 }
 

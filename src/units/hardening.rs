@@ -78,10 +78,11 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         return;
     }
     if workers.iter().all(|worker| worker.sandbox.capabilities.is_some()) {
-        let theirs =
+        let numbers =
             workers.iter().filter_map(|worker| worker.sandbox.capabilities.as_ref()).flatten();
-        let theirs = theirs.filter_map(|number| CAPABILITIES.get(usize::from(*number)).copied());
-        let all: BTreeSet<&str> = theirs.chain(OWN_CAPABILITIES.iter().copied()).collect();
+        let of_services =
+            numbers.filter_map(|number| CAPABILITIES.get(usize::from(*number)).copied());
+        let all: BTreeSet<&str> = of_services.chain(OWN_CAPABILITIES.iter().copied()).collect();
         let all = all.into_iter().collect::<Vec<_>>().join(" ");
         set(
             "CapabilityBoundingSet",

@@ -24,8 +24,11 @@ impl Modes {
 
         for text in texts {
             modes.supervised.extend(supervised_subtree(text));
-            let above = marker(text, "Path=").and_then(|path| path.rsplit_once('/'));
-            modes.native.extend(above.map(|(supervisor, _)| supervisor.to_owned()));
+            if let Some(path) = marker(text, "Path=")
+                && let Some((supervisor, _)) = path.rsplit_once('/')
+            {
+                modes.native.insert(supervisor.to_owned());
+            }
         }
         modes
     }
@@ -63,7 +66,9 @@ impl Modes {
 /// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised
 /// unit.
 pub(crate) fn supervised_subtree(text: &str) -> Option<(String, String)> {
-    marker(text, "Mode=").filter(|mode| *mode == Mode::Supervised.name())?;
+    if marker(text, "Mode=")? != Mode::Supervised.name() {
+        return None;
+    }
     let reason = marker(text, "Reason=").unwrap_or_default().replace("%%", "%");
 
     Some((marker(text, "Path=")?.to_owned(), reason))

@@ -78,16 +78,11 @@ impl Names {
         let mut escaped_by_path = BTreeMap::new();
         for path in paths {
             let plain = stem(prefix, path);
-            if auxiliary.contains(&plain) {
-                escaped_by_path.insert(
-                    path.to_owned(),
-                    escape_at_and_leading_dot(prefix.to_owned()) + &join_escaped(path, true),
-                );
-            } else if taken[&plain] > 1 {
-                escaped_by_path.insert(
-                    path.to_owned(),
-                    escape_at_and_leading_dot(prefix.to_owned()) + &join_escaped(path, false),
-                );
+            let is_reserved = auxiliary.contains(&plain);
+            if is_reserved || taken[&plain] > 1 {
+                let name =
+                    escape_at_and_leading_dot(prefix.to_owned()) + &join_escaped(path, is_reserved);
+                escaped_by_path.insert(path.to_owned(), name);
             }
         }
         Names { prefix: prefix.to_owned(), escaped_by_path }
@@ -99,9 +94,12 @@ impl Names {
     }
 }
 
-fn join_escaped(path: &str, last_too: bool) -> String {
+/// Joins the escaped ids of a path. With `escapes_last_id`, the first character of the last id is
+/// escaped too, so that the name differs from that of an auxiliary unit.
+fn join_escaped(path: &str, escapes_last_id: bool) -> String {
     let mut ids: Vec<String> = path.split('/').map(escaped).collect();
-    if let Some(id) = ids.last_mut().filter(|_| last_too)
+    if escapes_last_id
+        && let Some(id) = ids.last_mut()
         && let Some(first) = id.bytes().next().filter(|first| *first != b'\\')
     {
         *id = format!("\\x{first:02x}{}", &id[1..]);

@@ -29,8 +29,12 @@ pub(super) fn arguments(of: &str, options: &HttpOptions) -> Vec<String> {
     let variables = variables(if of.is_empty() { READY_PREFIX } else { HEALTH_PREFIX }, options);
     let mut words: Vec<String> =
         variables.iter().map(|name| format!("--{of}header-from={name}")).collect();
-    words.extend(options.ca_file.iter().map(|file| format!("--{of}ca-file={}", file.display())));
-    words.extend(options.skip_verify.then(|| format!("--{of}insecure-skip-verify")));
+    if let Some(file) = &options.ca_file {
+        words.push(format!("--{of}ca-file={}", file.display()));
+    }
+    if options.skip_verify {
+        words.push(format!("--{of}insecure-skip-verify"));
+    }
     words
 }
 

@@ -63,8 +63,8 @@ pub fn lines(
     }
 
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
-    let form = Detection::of(plan, worker);
-    match (form, &plan.ready) {
+    let detection = Detection::of(plan, worker);
+    match (detection, &plan.ready) {
         (Detection::Wrapped, _) => {
             let rule =
                 "the `woodward ready` helper notifies systemd when the readiness probe succeeds";
@@ -89,7 +89,8 @@ pub fn lines(
         }
     }
 
-    let helped = form != Detection::BySystemd || helper_health_check(plan, form).is_some();
+    let helped =
+        detection != Detection::BySystemd || helper_health_check(plan, detection).is_some();
     if helped || watchdog || plan.ready == Some(Probe::Notify) {
         let rule = if helped {
             "the `woodward ready` helper also sends notifications, and it is not the main process"
@@ -99,7 +100,7 @@ pub fn lines(
         unit.set(Section::Service, "NotifyAccess", "all", "ready", rule);
     }
 
-    let within = worker.ready.within.map(|within| match form {
+    let within = worker.ready.within.map(|within| match detection {
         Detection::Polled => within + TIMEOUT_MARGIN,
         Detection::BySystemd if plan.ready.is_none() => {
             within + worker.ready.settle + TIMEOUT_MARGIN
@@ -125,8 +126,8 @@ pub fn lines(
     }
 
     probe_options::add_headers(unit, plan, deviates);
-    add_readiness_probe(unit, plan, worker, form, options);
-    add_health_check(unit, plan, child, form, options, deviates);
+    add_readiness_probe(unit, plan, worker, detection, options);
+    add_health_check(unit, plan, child, detection, options, deviates);
 }
 
 /// Returns why a unit cannot carry out the health check of a service, if it cannot.
@@ -178,20 +179,22 @@ pub fn wrap(
     command: &[String],
 ) -> Vec<String> {
     let Kind::Worker(worker) = &child.kind else { return command.to_vec() };
-    let form = Detection::of(plan, worker);
-    if worker.oneshot || form != Detection::Wrapped {
+    let detection = Detection::of(plan, worker);
+    if worker.oneshot || detection != Detection::Wrapped {
         return command.to_vec();
     }
     let mut words = ready_command(options);
-    words.extend(worker.is_external().then(|| EXTERNAL.to_owned()));
-    words.extend(plan.ready_probe().into_iter().flat_map(|probe| probe_args("", probe)));
+    if worker.is_external() {
+        words.push(EXTERNAL.to_owned());
+    }
+    if let Some(probe) = plan.ready_probe() {
+        words.extend(probe_args("", probe));
+    }
     words.extend(settle_args(worker));
-    if plan.after_ready.is_empty() {
-        words.extend(
-            helper_health_check(plan, form)
-                .iter()
-                .flat_map(|health| health_check_args(health, plan.probing())),
-        );
+    if plan.after_ready.is_empty()
+        && let Some(health) = helper_health_check(plan, detection)
+    {
+        words.extend(health_check_args(health, plan.probing()));
     }
     add_secret_flags(plan, &mut words);
     words.push("--".to_owned());
@@ -236,8 +239,8 @@ fn polled_health_check(plan: &WorkerPlan) -> Option<&Health> {
 
 /// Returns the health check if `woodward ready` has to run it: a polled check, or a watchdog that
 /// begins later than the main process.
-fn helper_health_check(plan: &WorkerPlan, form: Detection) -> Option<&Health> {
-    let at_once = form == Detection::BySystemd && plan.after_ready.is_empty();
+fn helper_health_check(plan: &WorkerPlan, detection: Detection) -> Option<&Health> {
+    let at_once = detection == Detection::BySystemd && plan.after_ready.is_empty();
     let by_systemd = |health: &Health| {
         matches!(health.check, Check::Watchdog(_)) && at_once && health.start_after.is_zero()
     };
@@ -250,28 +253,24 @@ fn add_readiness_probe(
     unit: &mut Unit,
     plan: &WorkerPlan,
     worker: &spec::Worker,
-    form: Detection,
+    detection: Detection,
     options: &Options,
 ) {
     let mut posts = Vec::new();
-    match form {
+    match detection {
         Detection::Polled => {
             let mut words = ready_command(options);
-            words.extend(plan.ready_probe().into_iter().flat_map(|probe| probe_args("", probe)));
-            words.extend(
-                worker
-                    .ready
-                    .within
-                    .iter()
-                    .flat_map(|time| ["--within".to_owned(), units::show(*time)]),
-            );
+            if let Some(probe) = plan.ready_probe() {
+                words.extend(probe_args("", probe));
+            }
+            if let Some(time) = worker.ready.within {
+                words.extend(["--within".to_owned(), units::show(time)]);
+            }
             words.extend(settle_args(worker));
-            if plan.after_ready.is_empty() {
-                words.extend(
-                    helper_health_check(plan, form)
-                        .iter()
-                        .flat_map(|health| health_check_args(health, plan.probing())),
-                );
+            if plan.after_ready.is_empty()
+                && let Some(health) = helper_health_check(plan, detection)
+            {
+                words.extend(health_check_args(health, plan.probing()));
             }
             add_secret_flags(plan, &mut words);
             posts.push((
@@ -295,7 +294,7 @@ fn add_readiness_probe(
         unit.set_first(Section::Service, "ExecStartPost", escape::command("", &words), key, rule);
     }
 
-    if let (Detection::Wrapped, Some(Probe::Log(_))) = (form, &plan.ready) {
+    if detection == Detection::Wrapped && matches!(plan.ready, Some(Probe::Log(_))) {
         let mut words = ready_command(options);
         words.push("--drain".to_owned());
         let rule = "forwards the last output before systemd kills the remaining processes";
@@ -314,7 +313,7 @@ fn add_health_check(
     unit: &mut Unit,
     plan: &WorkerPlan,
     child: &spec::Child,
-    form: Detection,
+    detection: Detection,
     options: &Options,
     deviates: &mut Vec<Deviates>,
 ) {
@@ -325,7 +324,7 @@ fn add_health_check(
 
     match health.check {
         Check::Watchdog(every) => {
-            if helper_health_check(plan, form).is_none() {
+            if helper_health_check(plan, detection).is_none() {
                 set_timeout(
                     unit,
                     "WatchdogSec",
@@ -338,7 +337,7 @@ fn add_health_check(
                 let rule = "used instead of WatchdogSec=, whose timer would not wait for readiness and start_after";
                 unit.set(Section::Service, "Environment", value, "health.watchdog", rule);
             }
-            if form == Detection::Wrapped {
+            if detection == Detection::Wrapped {
                 deviate(
                     Deviation::ReadyByItsOwnWord,
                     "the service counts as ready as soon as it sends READY=1, even if its `ready` probe has not succeeded",
@@ -348,8 +347,10 @@ fn add_health_check(
         Check::Probe(_) | Check::Fresh { .. } => {}
     }
 
-    if let Some(health) = helper_health_check(plan, form)
-        .filter(|_| form == Detection::BySystemd || !plan.after_ready.is_empty())
+    // The command of a readiness probe runs the health check too, unless hooks must come between.
+    let needs_own_command = detection == Detection::BySystemd || !plan.after_ready.is_empty();
+    if let Some(health) = helper_health_check(plan, detection)
+        && needs_own_command
     {
         let mut words = ready_command(options);
         words.extend(health_check_args(health, plan.probing()));
@@ -370,7 +371,9 @@ fn add_health_check(
     // The helper does not notice when systemd's own watchdog fires, and it can signal only the main
     // process.
     let helper_can_stop = polled_health_check(plan).is_some() && plan.stop.kill != KillMode::Group;
-    if let Some(command) = stop_command.as_ref().filter(|_| helper_can_stop) {
+    if let Some(command) = &stop_command
+        && helper_can_stop
+    {
         let script =
             format!("({}); kill -{signal} $MAINPID", service::exec_statement(plan, command));
         let rule = "the `woodward ready` helper stops an unhealthy service, because systemd skips ExecStop= then";
@@ -457,7 +460,9 @@ fn probe_args(of: &str, probe: ConfiguredProbe<'_>) -> Vec<String> {
         Probe::Unix(path) => one("unix", path.display().to_string()),
         Probe::Http { url, status } => {
             let mut words = one("http", url.clone());
-            words.extend(status.iter().flat_map(|status| one("status", status.to_string())));
+            if let Some(status) = status {
+                words.extend(one("status", status.to_string()));
+            }
             words.extend(probe_options::arguments(of, probe.http));
             words
         }
@@ -474,14 +479,16 @@ fn probe_args(of: &str, probe: ConfiguredProbe<'_>) -> Vec<String> {
         Probe::Log(text) => one("log", text.clone()),
         Probe::File { path, contains } => {
             let mut words = one("file", path.display().to_string());
-            words.extend(contains.iter().flat_map(|text| one("contains", text.clone())));
+            if let Some(text) = contains {
+                words.extend(one("contains", text.clone()));
+            }
             words
         }
         Probe::Corbaloc(reference) => {
             let mut words = one("corbaloc", reference.clone());
-            words.extend(
-                probe.operation.into_iter().flat_map(|name| one("operation", name.to_owned())),
-            );
+            if let Some(name) = probe.operation {
+                words.extend(one("operation", name.to_owned()));
+            }
             words
         }
     }
@@ -508,16 +515,10 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
         Check::Watchdog(every) => vec!["--watchdog".to_owned(), units::show(*every)],
     };
 
-    let asked = !matches!(health.check, Check::Watchdog(_));
-    for (name, value) in [
-        ("--every", units::show(health.every)),
-        ("--timeout", units::show(health.timeout)),
-        ("--misses", health.misses.to_string()),
-    ]
-    .into_iter()
-    .filter(|_| asked)
-    {
-        words.extend([name.to_owned(), value]);
+    if !matches!(health.check, Check::Watchdog(_)) {
+        words.extend(["--every".to_owned(), units::show(health.every)]);
+        words.extend(["--timeout".to_owned(), units::show(health.timeout)]);
+        words.extend(["--misses".to_owned(), health.misses.to_string()]);
     }
 
     if let Some(time) = options.retry_every {

@@ -11,9 +11,10 @@ use crate::plan::Plan;
 /// Returns the name of a supervisor's slice.
 pub fn name(path: &str, options: &Options) -> String {
     let prefix = options.prefix.trim_matches('-');
-    let ids = path.split('/').map(names::escaped);
-    let parts: Vec<String> =
-        (!prefix.is_empty()).then(|| prefix.to_owned()).into_iter().chain(ids).collect();
+    let mut parts: Vec<String> = path.split('/').map(names::escaped).collect();
+    if !prefix.is_empty() {
+        parts.insert(0, prefix.to_owned());
+    }
     format!("{}.slice", parts.join("-"))
 }
 

@@ -9,6 +9,8 @@
 //! * The supervisor of a lazy service wants its sockets instead of the service, which starts on the
 //!   first connection.
 
+use std::path::Path;
+
 use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape};
@@ -176,57 +178,7 @@ fn socket_unit(
             );
         }
         Address::Unix(file) => {
-            if super::service::overlaps_directories(
-                &plan.directories,
-                file.parent().unwrap_or(file),
-            ) {
-                let rule = "Creates the service's directories first, because systemd would give them to root.";
-                set(
-                    "ExecStartPre",
-                    super::service::directories_command(plan, options),
-                    "directories",
-                    rule,
-                );
-            }
-
-            let file = escape::specifiers(&file.display().to_string());
-            set(
-                "ListenStream",
-                file,
-                "listen.unix",
-                "A socket in the file system. Its directory is created if needed.",
-            );
-            set(
-                "SocketMode",
-                format!("{:04o}", listen.mode),
-                "listen.mode",
-                "The permissions of the socket file.",
-            );
-            set(
-                "RemoveOnStop",
-                "yes".to_owned(),
-                "listen.unix",
-                "The file is removed when the socket closes.",
-            );
-
-            let owners = [
-                ("SocketUser", "listen.user", &listen.user),
-                ("SocketGroup", "listen.group", &listen.group),
-            ];
-            for (key, tree_key, owner) in owners {
-                match owner {
-                    Some(_) if options.scope == Scope::User => {
-                        deviates(Deviation::UserManager, &format!("`{tree_key}` is omitted"));
-                    }
-                    Some(owner) => set(
-                        key,
-                        escape::specifiers(owner),
-                        tree_key,
-                        "The owner of the socket file.",
-                    ),
-                    None => {}
-                }
-            }
+            add_unix_lines(file, plan, listen, options, &mut set, deviates);
         }
     }
 
@@ -248,6 +200,63 @@ fn socket_unit(
     let rule = "Disables systemd's limit on socket activations; the service's restart limit applies instead.";
     set("TriggerLimitBurst", "0".to_owned(), "listen.lazy", rule);
     unit
+}
+
+/// Adds the `[Socket]` lines of a Unix socket through `set`.
+fn add_unix_lines(
+    file: &Path,
+    plan: &WorkerPlan,
+    listen: &Listen,
+    options: &Options,
+    set: &mut impl FnMut(&'static str, String, &'static str, &'static str),
+    deviates: &mut impl FnMut(Deviation, &str),
+) {
+    if super::service::overlaps_directories(&plan.directories, file.parent().unwrap_or(file)) {
+        let rule =
+            "Creates the service's directories first, because systemd would give them to root.";
+        set(
+            "ExecStartPre",
+            super::service::directories_command(plan, options),
+            "directories",
+            rule,
+        );
+    }
+
+    let file = escape::specifiers(&file.display().to_string());
+    set(
+        "ListenStream",
+        file,
+        "listen.unix",
+        "A socket in the file system. Its directory is created if needed.",
+    );
+    set(
+        "SocketMode",
+        format!("{:04o}", listen.mode),
+        "listen.mode",
+        "The permissions of the socket file.",
+    );
+    set(
+        "RemoveOnStop",
+        "yes".to_owned(),
+        "listen.unix",
+        "The file is removed when the socket closes.",
+    );
+
+    let owners = [
+        ("SocketUser", "listen.user", &listen.user),
+        ("SocketGroup", "listen.group", &listen.group),
+    ];
+    for (key, tree_key, owner) in owners {
+        match owner {
+            Some(_) if options.scope == Scope::User => {
+                deviates(Deviation::UserManager, &format!("`{tree_key}` is omitted"));
+            }
+            Some(owner) => {
+                set(key, escape::specifiers(owner), tree_key, "The owner of the socket file.")
+            }
+            None => {}
+        }
+    }
 }
 
 /// Normalizes an address. `*` becomes `[::]`.

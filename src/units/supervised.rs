@@ -192,10 +192,6 @@ pub(super) fn add_process_lines(
     comes_back: bool,
     options: &Options,
 ) {
-    let set = |unit: &mut Unit, key, value: &str, tree_key, rule| {
-        unit.set(Section::Service, key, value, tree_key, rule);
-    };
-
     set(unit, "Type", "notify", "", "woodward notifies systemd when the tree is up");
     set(
         unit,
@@ -232,6 +228,37 @@ pub(super) fn add_process_lines(
         set(unit, "KillMode", "mixed", "restart", rule);
     }
 
+    add_delegation(unit, options);
+
+    set(
+        unit,
+        "FileDescriptorStoreMax",
+        FD_STORE_SIZE,
+        "",
+        "preserves the exit statuses of services that exit while no keeper runs",
+    );
+    if options.release < Release(254) {
+        let value = format!("FDSTORE={FD_STORE_SIZE}");
+        set(
+            unit,
+            "Environment",
+            &value,
+            "",
+            "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254",
+        );
+    }
+
+    add_timeouts(unit, plan);
+
+    hardening::add_lines(unit, plan, options);
+    if plan.workers.iter().any(|worker| worker.apply_first) {
+        let rule = "`units apply` runs the migration before it stops any unit";
+        unit.set(Section::Woodward, MIGRATION_KEY, "yes", "apply_first", rule);
+    }
+}
+
+/// Leaves the cgroups and the limits of the services to woodward.
+fn add_delegation(unit: &mut Unit, options: &Options) {
     set(unit, "Delegate", "yes", "", "each service gets its own cgroup below the unit's");
     if options.release >= Release(254) {
         let rule = "the keeper needs its own cgroup, because a cgroup that delegates limits cannot contain processes";
@@ -258,30 +285,15 @@ pub(super) fn add_process_lines(
         "log_rate_limit",
         "no limit for the whole unit, because woodward limits each service separately",
     );
+}
 
-    set(
-        unit,
-        "FileDescriptorStoreMax",
-        FD_STORE_SIZE,
-        "",
-        "preserves the exit statuses of services that exit while no keeper runs",
-    );
-    if options.release < Release(254) {
-        let value = format!("FDSTORE={FD_STORE_SIZE}");
-        set(
-            unit,
-            "Environment",
-            &value,
-            "",
-            "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254",
-        );
-    }
-
-    let patience = KEEPER_TIMEOUT.as_secs().to_string();
+/// Adds the keeper's watchdog, and the timeouts for the start and the stop of the tree.
+fn add_timeouts(unit: &mut Unit, plan: &Plan) {
+    let watchdog = KEEPER_TIMEOUT.as_secs().to_string();
     set(
         unit,
         "WatchdogSec",
-        &patience,
+        &watchdog,
         "",
         "the keeper sends heartbeats as long as the daemon responds",
     );
@@ -297,12 +309,17 @@ pub(super) fn add_process_lines(
         None => ("infinity".to_owned(), "a child in the tree has no stop timeout"),
     };
     set(unit, "TimeoutStopSec", &stop, "shutdown", rule);
+}
 
-    hardening::add_lines(unit, plan, options);
-    if plan.workers.iter().any(|worker| worker.apply_first) {
-        let rule = "`units apply` runs the migration before it stops any unit";
-        unit.set(Section::Woodward, MIGRATION_KEY, "yes", "apply_first", rule);
-    }
+/// Adds a line to the `[Service]` section.
+fn set(
+    unit: &mut Unit,
+    key: &'static str,
+    value: &str,
+    tree_key: &'static str,
+    rule: &'static str,
+) {
+    unit.set(Section::Service, key, value, tree_key, rule);
 }
 
 /// Returns whether a supervised unit has a one-shot with `apply_first`.
@@ -320,7 +337,9 @@ pub(crate) struct RunCommand {
 impl RunCommand {
     /// Reads the command of a unit, or returns `None` if it is not a supervised unit.
     pub(crate) fn of(unit: &Loaded) -> Option<RunCommand> {
-        unit.last("X-Woodward", "Mode").filter(|mode| mode.value == Mode::Supervised.name())?;
+        if unit.last("X-Woodward", "Mode")?.value != Mode::Supervised.name() {
+            return None;
+        }
         let (_, command) = unit.commands("Service", "ExecStart").into_iter().next()?;
         let dollar = if command.expands() { "$$" } else { "$" };
         let mut words: Vec<String> =

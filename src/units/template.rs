@@ -169,7 +169,9 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
 
 /// Adds the template for one unit, and a separate unit for each value that it cannot reproduce.
 fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
-    if let Some((_, unit)) = of_values.first().filter(|_| name.contains('@')) {
+    if let Some((_, unit)) = of_values.first()
+        && name.contains('@')
+    {
         let value =
             "it is omitted, because it is already a template for its own arguments".to_owned();
         all.misfits.push(Misfit { unit: name.to_owned(), path: unit.path.clone(), key: "", value });
@@ -186,13 +188,15 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
             None => shapes.push((shape, 1)),
         }
     }
-    let Some((most, _)) = shapes.iter().rev().max_by_key(|(_, count)| *count) else { return };
+    let Some((usual_shape, _)) = shapes.iter().rev().max_by_key(|(_, count)| *count) else {
+        return;
+    };
     let alike: Vec<(&str, &Unit)> =
-        of_values.iter().filter(|(_, unit)| shape(unit) == *most).copied().collect();
+        of_values.iter().filter(|(_, unit)| shape(unit) == *usual_shape).copied().collect();
 
     let mut lines: Vec<Line> = Vec::new();
     let mut misfit: BTreeMap<&str, &'static str> = BTreeMap::new();
-    for at in 0..most.len() {
+    for at in 0..usual_shape.len() {
         let texts: Vec<(&str, &str)> =
             alike.iter().map(|(value, unit)| (*value, unit.lines[at].value.as_str())).collect();
         let mut line = alike[0].1.lines[at].clone();
@@ -244,7 +248,8 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
         .iter()
         .filter(|unit| !unit.name.ends_with(".slice"))
         .flat_map(|unit| {
-            let (old, new) = (&unit.name, instance_name(&unit.name, value));
+            let old = &unit.name;
+            let new = instance_name(old, value);
             let quoted = |name: &str| name.replace('\\', "\\\\");
             [(quoted(old), quoted(&new)), (old.clone(), new)]
         })
@@ -327,8 +332,11 @@ fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
         if consider((*text).to_owned()) {
             break;
         }
+        if !specifiers {
+            continue;
+        }
         // Comparing neighbours is enough. Try two of them, in case one is an outlier.
-        for (other, second) in texts[n + 1..].iter().take(2).filter(|_| specifiers) {
+        for (other, second) in texts[n + 1..].iter().take(2) {
             if let Some(candidate) = template_of_pair((value, text), (other, second))
                 && consider(candidate)
             {
@@ -358,17 +366,17 @@ fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String
             return Some(out);
         }
 
-        let both = x[i..].starts_with(a) && y[j..].starts_with(b);
-        let (c, d) = (x[i..].chars().next(), y[j..].chars().next());
-        if c == d && c.is_some() {
-            if both {
+        let are_at_values = x[i..].starts_with(a) && y[j..].starts_with(b);
+        if let Some(c) = x[i..].chars().next()
+            && y[j..].starts_with(c)
+        {
+            if are_at_values {
                 choices.push((i, j, out.len()));
             }
-            let c = c.unwrap_or_default();
             i += c.len_utf8();
             j += c.len_utf8();
             out.push(c);
-        } else if both {
+        } else if are_at_values {
             i += a.len();
             j += b.len();
             out.push_str("%i");

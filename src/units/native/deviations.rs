@@ -9,14 +9,14 @@ use crate::units::{Deviates, Deviation, Options, Scope, escape};
 /// Returns the deviations of one node.
 pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Deviates> {
     let mut found = Vec::new();
-    let mut says = |deviation, text: String| {
+    let mut report = |deviation, text: String| {
         found.push(Deviates { deviation, path: layout.nodes[at].path.clone(), text });
     };
 
     if let NodeKind::Supervisor(supervisor) = layout.nodes[at].kind {
-        of_supervisor(layout, at, supervisor, &mut says);
+        of_supervisor(layout, at, supervisor, &mut report);
         if supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::User {
-            says(
+            report(
                 Deviation::UserManager,
                 "a user's systemd instance cannot reboot the host, so `exhausted = \"reboot\"` only stops the tree".to_owned(),
             );
@@ -26,14 +26,14 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
     if let NodeKind::Worker(worker) = layout.nodes[at].kind
         && worker.essential
     {
-        says(
+        report(
             Deviation::NoExitStatus,
             "this essential service stops the tree when it exits, but its exit status is not passed on"
                 .to_owned(),
         );
     }
     if layout.is_template(at) && super::gate::backoff(&layout.nodes[at]).is_some() {
-        says(
+        report(
             Deviation::DelayIsFixed,
             "the instances of this template restart without backoff".to_owned(),
         );
@@ -43,41 +43,37 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
         // These apply to the whole tree, so report them once, at the root.
         None => {
             let text = "a child that was stopped with systemctl starts again with its supervisor, unless it is disabled in an installed tree";
-            says(Deviation::StopDoesNotLast, text.to_owned());
+            report(Deviation::StopDoesNotLast, text.to_owned());
             let text = "systemctl start of a supervisor starts its stopped children, even if it is already running";
-            says(Deviation::StartReachesBelow, text.to_owned());
+            report(Deviation::StartReachesBelow, text.to_owned());
             let text = "a program can open /dev/stdout or /dev/stderr only if its `command` or `environment` names that path";
-            says(Deviation::NoDevStdout, text.to_owned());
+            report(Deviation::NoDevStdout, text.to_owned());
             let text = "a service that exits with an error when it is stopped is marked as failed, unless that status is in `success_exit_status`";
-            says(Deviation::FailedAfterStop, text.to_owned());
+            report(Deviation::FailedAfterStop, text.to_owned());
         }
         // `PartOf=` propagates stops as well as restarts.
         Some((parent, supervisor)) => {
-            let along = layout.unit_names(layout.also_restarts(at));
-            if !along.is_empty() && parks_at_own_limit(layout, at) {
+            let siblings = layout.unit_names(layout.also_restarts(at));
+            if !siblings.is_empty() && parks_at_own_limit(layout, at) {
                 let text = format!(
-                    "the crash that parks this service also restarts {along} one last time"
+                    "the crash that parks this service also restarts {siblings} one last time"
                 );
-                says(Deviation::ParkingRestartsTheGroup, text);
+                report(Deviation::ParkingRestartsTheGroup, text);
             }
-            if !along.is_empty() {
-                says(
+            if !siblings.is_empty() {
+                report(
                     Deviation::StopTakesAlong,
-                    format!("stopping this child with systemctl also stops {along}"),
+                    format!("stopping this child with systemctl also stops {siblings}"),
                 );
             }
 
-            if can_be_parked(layout, at)
-                && layout
-                    .supervisor_of(at)
-                    .is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
-            {
+            if can_be_parked(layout, at) && layout.nodes[at].is_significant(supervisor) {
                 let text = "parking this child does not trigger its supervisor's `auto_shutdown`";
-                says(Deviation::ParkingIsNoEnd, text.to_owned());
+                report(Deviation::ParkingIsNoEnd, text.to_owned());
             }
             if can_be_parked(layout, at) {
                 let text = "a parked child starts again when a supervisor above it restarts";
-                says(Deviation::ParkingDoesNotLast, text.to_owned());
+                report(Deviation::ParkingDoesNotLast, text.to_owned());
             }
 
             // A temporary one-shot that fails is parked too.
@@ -85,7 +81,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
                 && matches!(layout.nodes[at].kind, NodeKind::Worker(worker) if worker.oneshot);
             if is_parked_at_once && !can_be_parked(layout, at) {
                 let text = "this temporary one-shot runs again after a failure when a supervisor above it restarts";
-                says(Deviation::FailedOneShotRunsAgain, text.to_owned());
+                report(Deviation::FailedOneShotRunsAgain, text.to_owned());
             }
 
             let is_group =
@@ -95,7 +91,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             if (is_group || is_step) && !is_last && (is_parked_at_once || can_be_parked(layout, at))
             {
                 let text = "if this child is parked after a failed start, its later siblings stay down until it is up";
-                says(Deviation::WaitsForParked, text.to_owned());
+                report(Deviation::WaitsForParked, text.to_owned());
             }
         }
     }
@@ -107,16 +103,16 @@ fn of_supervisor(
     layout: &Layout<'_>,
     at: NodeIndex,
     supervisor: &Supervisor,
-    says: &mut impl FnMut(Deviation, String),
+    report: &mut impl FnMut(Deviation, String),
 ) {
-    let place = &layout.nodes[at];
-    let shutdown = match place.child {
+    let node = &layout.nodes[at];
+    let shutdown = match node.child {
         Some(child) => child.shutdown,
         None => layout.shutdown_timeout.map_or(Shutdown::Infinity, Shutdown::Time),
     };
     match shutdown {
         Shutdown::Infinity => {}
-        Shutdown::BrutalKill => says(
+        Shutdown::BrutalKill => report(
             Deviation::NoDeadline,
             "this supervisor's children are stopped gracefully, although it has shutdown = brutal_kill"
                 .to_owned(),
@@ -126,19 +122,19 @@ fn of_supervisor(
                 "this supervisor's shutdown timeout of {} is not enforced, so its children may take longer to stop",
                 escape::time(time)
             );
-            says(Deviation::NoDeadline, text);
+            report(Deviation::NoDeadline, text);
         }
     }
 
     if supervisor.exhausted == Exhausted::Failover {
-        says(
+        report(
             Deviation::NoFailover,
             "when the supervisor gives up, its services stop and are not moved to another node"
                 .to_owned(),
         );
-    } else if place.parent.is_none() && layout.is_clustered {
+    } else if node.parent.is_none() && layout.is_clustered {
         let text = "systemd ignores `[failover]`, so the tree can run on several nodes at once if they have its units";
-        says(Deviation::NoFailover, text.to_owned());
+        report(Deviation::NoFailover, text.to_owned());
     }
 }
 

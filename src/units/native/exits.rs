@@ -19,25 +19,26 @@ pub(crate) const ESSENTIAL: &str = "essential";
 
 /// Adds the lines that stop the supervisor or the tree after a child's final exit.
 pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
-    let place = &layout.nodes[at];
+    let node = &layout.nodes[at];
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
     let mut line = |ended: NodeIndex, others: &[NodeIndex], key, rule| {
         let others = others.iter().map(|&other| format!("with={}", layout.nodes[other].unit));
         let mark = (key == ESSENTIAL).then(|| ESSENTIAL.to_owned());
-        let words: Vec<String> = others.chain(mark).chain(final_exit_patterns(place)).collect();
+        let words: Vec<String> = others.chain(mark).chain(final_exit_patterns(node)).collect();
         let words = escape::words(words.iter().map(String::as_str));
         let command = gate::verb("ended", &layout.nodes[ended], &format!("%n {words}"), options);
         unit.set(Section::Service, "ExecStopPost", command, key, rule);
     };
-    if place.is_significant(supervisor) {
-        let others: Vec<NodeIndex> = (layout.nodes[parent].children.iter().copied())
-            .filter(|&other| other != at && layout.nodes[other].is_significant(supervisor))
-            .filter(|_| supervisor.auto_shutdown == AutoShutdown::AllSignificant)
-            .collect();
+    if node.is_significant(supervisor) {
+        let mut others = Vec::new();
+        if supervisor.auto_shutdown == AutoShutdown::AllSignificant {
+            others.clone_from(&layout.nodes[parent].children);
+            others.retain(|&other| other != at && layout.nodes[other].is_significant(supervisor));
+        }
         let rule = "a significant child that exits and is not restarted stops its supervisor";
         line(parent, &others, "auto_shutdown", rule);
     }
-    if let NodeKind::Worker(worker) = place.kind
+    if let NodeKind::Worker(worker) = node.kind
         && worker.essential
     {
         line(0, &[], ESSENTIAL, "the tree stops when this service exits and is not restarted");
@@ -70,10 +71,10 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
 /// starts it again.
 pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
-    let (Some(parent), Some(_)) = (node.parent, unit.values(Section::Service, "Sockets").next())
-    else {
+    let Some(parent) = node.parent else { return };
+    if unit.values(Section::Service, "Sockets").next().is_none() {
         return;
-    };
+    }
 
     let mut patterns = final_exit_patterns(node);
     if node.lazy {
@@ -93,9 +94,9 @@ pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options,
 /// Returns the patterns that classify a child's exits: `final=` for those without a restart, and
 /// `lives=` for the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list
 /// means that every exit is final.
-fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
+fn final_exit_patterns(node: &Node<'_>) -> Vec<String> {
     let none = Ends::default();
-    let ends = match place.kind {
+    let ends = match node.kind {
         NodeKind::Worker(worker) | NodeKind::Template(worker) => &worker.ends,
         NodeKind::Supervisor(_) => &none,
     };
@@ -109,20 +110,21 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     words.extend(ends.prevent.iter().map(|status| format!("final={}", pattern(status))));
     words.extend(ends.force.iter().map(|status| format!("lives={}", pattern(status))));
-    match place.child.map(|child| child.restart) {
+    match node.child.map(|child| child.restart) {
         Some(Restart::Temporary) => return Vec::new(),
         Some(Restart::Transient) => {
             // systemd also reports the stop signal as a success, but it is a crash here.
             let ours = [libc::SIGKILL, ends.stop_signal].into_iter().filter(|signal| *signal > 0);
             let crashes =
                 (CLEAN_SIGNALS.into_iter().chain(ours).map(Status::Signal)).filter(|status| {
-                    !ends.success.contains(status) && !matches!(place.kind, NodeKind::Supervisor(_))
+                    !ends.success.contains(status) && !matches!(node.kind, NodeKind::Supervisor(_))
                 });
             words.extend(crashes.map(|status| format!("lives={}", pattern(&status))));
-            if let (Some(child), NodeKind::Worker(worker)) = (place.child, place.kind) {
-                words.extend(
-                    stop_status(child, worker).map(|status| format!("lives={}", pattern(&status))),
-                );
+            if let Some(child) = node.child
+                && let NodeKind::Worker(worker) = node.kind
+                && let Some(status) = stop_status(child, worker)
+            {
+                words.push(format!("lives={}", pattern(&status)));
             }
             words.push("final=success:*".into());
         }

@@ -15,11 +15,12 @@ use crate::units::{Error, Options};
 /// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that
 /// child's supervisor.
 pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
-    plan.workers.iter().find(|worker| external::provider(worker).is_some()).map_or(Ok(()), |worker| {
-        let text = "it has `ready.service`, and only a daemon can follow a service through etcd; \
+    let Some(worker) = plan.workers.iter().find(|it| external::provider(it).is_some()) else {
+        return Ok(());
+    };
+    let text = "it has `ready.service`, and only a daemon can follow a service through etcd; \
                     use a probe such as `tcp`, or the mode auto or supervised";
-        Err(Error::Impossible { path: worker.path.clone(), text: text.to_owned() })
-    })
+    Err(Error::Impossible { path: worker.path.clone(), text: text.to_owned() })
 }
 
 /// Returns the plan with the command of its unit if it is that of an external child.

@@ -17,9 +17,9 @@ pub const UP: &str = "initial_start";
 
 /// Adds the lines that detect and handle a worker's failed first start.
 pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
-    let place = &layout.nodes[at];
+    let node = &layout.nodes[at];
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
-    if !matches!(place.kind, NodeKind::Worker(_)) || !fails_on_first_start(supervisor) {
+    if !matches!(node.kind, NodeKind::Worker(_)) || !fails_on_first_start(supervisor) {
         return;
     }
     let above = &layout.nodes[parent];
@@ -28,8 +28,8 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     unit.set(Section::Service, "ExecStartPost", command, "initial_start", rule);
     let mut words = vec!["%n".to_owned()];
     let mut below = parent;
-    while let Some((above, _)) =
-        layout.supervisor_of(below).filter(|(_, supervisor)| fails_on_first_start(supervisor))
+    while let Some((above, supervisor)) = layout.supervisor_of(below)
+        && fails_on_first_start(supervisor)
     {
         words.push(layout.nodes[above].state_dir());
         below = above;

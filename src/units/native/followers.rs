@@ -85,7 +85,10 @@ pub(super) fn units(
 ) -> Vec<Unit> {
     let node = &layout.nodes[at];
     let followed = followed(layout, at);
-    let Some(parent) = node.parent.filter(|_| !followed.is_empty()) else { return Vec::new() };
+    let Some(parent) = node.parent else { return Vec::new() };
+    if followed.is_empty() {
+        return Vec::new();
+    }
     let dependencies = layout.unit_names(followed.iter().copied());
 
     let argument = |&other: &NodeIndex| {

@@ -104,15 +104,24 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     words.extend(restart_options::format(&terms(layout, at, supervisor)));
     let waits = [waits::of_child(layout, at), waits::suspects(layout, at)].concat();
     words.extend(waits.iter().map(|wait| escape::word(&wait.to_string())));
-    words.extend(restarts_in_background(layout, at).then(|| BACKGROUND.to_owned()));
-    words.extend(layout.nodes[at].lazy.then(|| LAZY.to_owned()));
+    if restarts_in_background(layout, at) {
+        words.push(BACKGROUND.to_owned());
+    }
+    if layout.nodes[at].lazy {
+        words.push(LAZY.to_owned());
+    }
     let is_instance = layout.is_template(at);
-    words.extend((layout.nodes[at].is_manual() || is_instance).then(|| MANUAL.to_owned()));
-    words.extend((!followers::followed(layout, at).is_empty()).then(|| followers::FLAG.to_owned()));
+    if layout.nodes[at].is_manual() || is_instance {
+        words.push(MANUAL.to_owned());
+    }
+    if !followers::followed(layout, at).is_empty() {
+        words.push(followers::FLAG.to_owned());
+    }
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
         words.extend(skip_option(worker));
-        words
-            .extend((!supervisor.contains_failures || is_instance).then(|| UNTIL_READY.to_owned()));
+        if !supervisor.contains_failures || is_instance {
+            words.push(UNTIL_READY.to_owned());
+        }
     }
 
     let mut command = verb("admit", above, &words.join(" "), options);
@@ -155,13 +164,19 @@ pub(super) fn skip_option(worker: &Worker) -> Option<String> {
 }
 
 /// Adds the lines that an anchor needs when its supervisor gives up.
-pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
+pub fn of_anchor(node: &Node<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
     let mut words = Vec::new();
-    words.extend((supervisor.strategy == Strategy::SimpleOneForOne).then(|| "pool".to_owned()));
+    if supervisor.strategy == Strategy::SimpleOneForOne {
+        words.push("pool".to_owned());
+    }
     let reboots = supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::System;
-    words.extend(reboots.then(|| "reboot".to_owned()));
-    words.extend(supervisor.retry_after.map(|time| format!("retry={}ms", time.as_millis())));
-    let command = verb("close", place, &words.join(" "), options);
+    if reboots {
+        words.push("reboot".to_owned());
+    }
+    if let Some(time) = supervisor.retry_after {
+        words.push(format!("retry={}ms", time.as_millis()));
+    }
+    let command = verb("close", node, &words.join(" "), options);
     let rule = "when the supervisor gives up, its remaining children stop in reverse order";
     unit.set(Section::Service, "ExecStopPost", command, "exhausted", rule);
     unit.set(
@@ -171,12 +186,12 @@ pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, u
         "",
         "the supervisor waits for its children, each of which has its own stop timeout",
     );
-    if place.parent.is_none() {
-        let command = verb("claim", place, &format!("%n {}", escape::word(&place.path)), options);
+    if node.parent.is_none() {
+        let command = verb("claim", node, &format!("%n {}", escape::word(&node.path)), options);
         let rule = "the tree does not start while woodward or another unit already runs it";
         unit.set(Section::Service, "ExecStartPre", command, "id", rule);
     }
-    if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
+    if node.parent.is_none() || supervisor.exhausted == Exhausted::Park {
         let rule = "a supervisor that gave up stays down until an operator starts it";
         unit.set(Section::Service, "RestartPreventExitStatus", GAVE_UP, "exhausted", rule);
     }
@@ -192,20 +207,20 @@ pub fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -
 }
 
 fn terms(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor) -> Terms {
-    let place = &layout.nodes[at];
-    let counts = place.limit().is_none() && !place.has_restart_type(Restart::Temporary);
-    let is_external = matches!(place.kind, NodeKind::Worker(worker) if worker.is_external());
+    let node = &layout.nodes[at];
+    let counts = node.limit().is_none() && !node.has_restart_type(Restart::Temporary);
+    let is_external = matches!(node.kind, NodeKind::Worker(worker) if worker.is_external());
     Terms {
         intensity: counts.then_some((supervisor.intensity, supervisor.period)),
-        backoff: backoff(place).filter(|_| !layout.is_template(at)).cloned(),
-        limit: place.limit().filter(|_| !is_external).cloned(),
-        retries: matches!(place.kind, NodeKind::Supervisor(below) if below.initial_start == InitialStart::Retry),
+        backoff: backoff(node).filter(|_| !layout.is_template(at)).cloned(),
+        limit: node.limit().filter(|_| !is_external).cloned(),
+        retries: matches!(node.kind, NodeKind::Supervisor(below) if below.initial_start == InitialStart::Retry),
     }
 }
 
 /// Returns a child's backoff, or `None` if it has no delay or is never restarted.
-pub fn backoff<'p>(place: &Node<'p>) -> Option<&'p Backoff> {
-    let child = place.child.filter(|child| child.restart != Restart::Temporary)?;
+pub fn backoff<'p>(node: &Node<'p>) -> Option<&'p Backoff> {
+    let child = node.child.filter(|child| child.restart != Restart::Temporary)?;
     child.backoff.as_ref().filter(|backoff| !backoff.first.min(backoff.max).is_zero())
 }
 

@@ -95,10 +95,10 @@ impl<'p> Layout<'p> {
                 Some((supervisor.path.as_str(), supervisor.description.as_deref()?))
             })
             .collect();
-        for place in &mut layout.nodes {
-            place.description = described.get(place.path.as_str()).copied();
-            if let NodeKind::Worker(worker) = place.kind {
-                place.lazy =
+        for node in &mut layout.nodes {
+            node.description = described.get(node.path.as_str()).copied();
+            if let NodeKind::Worker(worker) = node.kind {
+                node.lazy =
                     plan.workers.get(worker.key.0 as usize).is_some_and(|worker| worker.lazy);
             }
         }
@@ -197,9 +197,9 @@ impl<'p> Layout<'p> {
     }
 
     /// Returns the unit names of these nodes, separated by spaces.
-    pub fn unit_names(&self, places: impl IntoIterator<Item = NodeIndex>) -> String {
+    pub fn unit_names(&self, nodes: impl IntoIterator<Item = NodeIndex>) -> String {
         let mut text = String::new();
-        for at in places {
+        for at in nodes {
             if !text.is_empty() {
                 text.push(' ');
             }
@@ -222,9 +222,10 @@ impl<'p> Layout<'p> {
     /// Returns the siblings in the `optional_after` of a node.
     pub fn optional_predecessors(&self, at: NodeIndex) -> Vec<NodeIndex> {
         let named = self.nodes[at].child.map_or(&[][..], |child| child.optional_after());
-        let Some(parent) = self.nodes[at].parent.filter(|_| !named.is_empty()) else {
+        let Some(parent) = self.nodes[at].parent else { return Vec::new() };
+        if named.is_empty() {
             return Vec::new();
-        };
+        }
         let is_named =
             |other: &NodeIndex| self.nodes[*other].child.is_some_and(|it| named.contains(&it.id));
         self.nodes[parent].children.iter().copied().filter(is_named).collect()
@@ -245,7 +246,8 @@ impl<'p> Layout<'p> {
             let mut needed = vec![false; siblings.len()];
             let mut open = after[n].clone();
             while let Some(next) = open.pop() {
-                if !std::mem::replace(&mut needed[next], true) {
+                if !needed[next] {
+                    needed[next] = true;
                     open.extend(&after[next]);
                 }
             }

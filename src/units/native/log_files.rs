@@ -51,7 +51,7 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
     for (file, access) in files {
         let mut words =
             vec![options.program.display().to_string(), "units".into(), "log-file".into()];
-        let identity = Some(&plan.identity).filter(|_| options.scope == Scope::System);
+        let identity = (options.scope == Scope::System).then_some(&plan.identity);
         let flags = [
             ("user", access.user.clone()),
             ("group", access.group.clone()),
@@ -59,10 +59,14 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
             ("service-user", identity.and_then(|identity| identity.user.clone())),
             ("service-group", identity.and_then(|identity| identity.group.clone())),
         ];
-        words.extend(
-            flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))),
-        );
-        words.extend(access.preserve.then(|| "--preserve".to_owned()));
+        for (flag, value) in flags {
+            if let Some(value) = value {
+                words.push(format!("--{flag}={value}"));
+            }
+        }
+        if access.preserve {
+            words.push("--preserve".to_owned());
+        }
         words.extend(["--".to_owned(), file.display().to_string()]);
         let rule = "creates the file with the owner and mode that `woodward run` would give it";
         unit.set(Section::Service, "ExecStart", escape::command("", &words), "output.file", rule);

@@ -76,6 +76,26 @@ pub(super) fn render_part(
     layout.find_externals(whole);
     external::refuse_providers(plan)?;
     followers::refuse_lazy(&layout)?;
+    refuse_daemon_features(plan, &layout)?;
+    let mut rendering = Rendering::default();
+    for at in 0..layout.nodes.len() {
+        let first = rendering.units.len();
+        render_node(plan, options, &layout, at, &mut rendering);
+        for unit in &mut rendering.units[first..] {
+            guards::add(&layout, at, unit);
+        }
+        supervisor::add_install_sections(&layout, at, &mut rendering.units[first..]);
+    }
+    retry::add(&layout, options, &mut rendering.units);
+    for unit in &mut rendering.units {
+        common::sort_lines(unit);
+    }
+
+    Ok(rendering)
+}
+
+/// Fails if a worker has a setting that only a daemon can carry out.
+fn refuse_daemon_features(plan: &Plan, layout: &Layout<'_>) -> Result<(), Error> {
     let has_min_uptime = |kind: &NodeKind<'_>| match kind {
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {
             worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some())
@@ -99,19 +119,7 @@ pub(super) fn render_part(
             return Err(Error::Impossible { path: node.path.clone(), text });
         }
     }
-    let mut rendering = Rendering::default();
-    for at in 0..layout.nodes.len() {
-        let first = rendering.units.len();
-        render_node(plan, options, &layout, at, &mut rendering);
-        for unit in &mut rendering.units[first..] {
-            guards::add(&layout, at, unit);
-        }
-        supervisor::add_install_sections(&layout, at, &mut rendering.units[first..]);
-    }
-    retry::add(&layout, options, &mut rendering.units);
-    rendering.units.iter_mut().for_each(common::sort_lines);
-
-    Ok(rendering)
+    Ok(())
 }
 
 /// Renders the unit of one node, followed by its targets or sockets.
@@ -122,16 +130,16 @@ fn render_node(
     at: NodeIndex,
     rendering: &mut Rendering,
 ) {
-    let place = &layout.nodes[at];
-    let (mut unit, beside) = match place.kind {
+    let node = &layout.nodes[at];
+    let (mut unit, auxiliary) = match node.kind {
         NodeKind::Supervisor(supervisor) => {
             let anchor = supervisor::anchor(layout, at, supervisor, options);
             (anchor, order::targets(layout, at, options))
         }
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {
-            let mut unit = Unit::new(place.unit.clone(), place.path.clone());
+            let mut unit = Unit::new(node.unit.clone(), node.path.clone());
             let (Some(child), Some(described)) =
-                (place.child, plan.workers.get(worker.key.0 as usize))
+                (node.child, plan.workers.get(worker.key.0 as usize))
             else {
                 return;
             };
@@ -149,12 +157,13 @@ fn render_node(
                 );
             }
 
-            let pool = matches!(place.kind, NodeKind::Template(_));
-            let template = pool.then(|| template::argument(described, &mut rendering.deviations));
+            let is_template = matches!(node.kind, NodeKind::Template(_));
+            let template =
+                is_template.then(|| template::argument(described, &mut rendering.deviations));
             let described = template.as_ref().unwrap_or(described);
 
-            let lazily = sockets::restarted(described, child);
-            worker::add_lines(&lazily, worker, &mut unit);
+            let effective_child = sockets::restarted(described, child);
+            worker::add_lines(&effective_child, worker, &mut unit);
             super::service::lines(&mut unit, described, child, options, &mut rendering.deviations);
             super::readiness::lines(
                 &mut unit,
@@ -172,16 +181,18 @@ fn render_node(
             reserved_variables::rename(&mut unit, described, options);
 
             let root = &layout.nodes[0].unit;
-            let mut beside =
+            let mut auxiliary =
                 sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
-            if let (true, Some(parent)) = (described.lazy, place.parent) {
+            if described.lazy
+                && let Some(parent) = node.parent
+            {
                 let parent = &layout.nodes[parent].unit;
                 for anchor in rendering.units.iter_mut().filter(|unit| unit.name == *parent) {
-                    sockets::want(anchor, &beside);
+                    sockets::want(anchor, &auxiliary);
                 }
             }
-            beside.extend(log_files::unit(&mut unit, described, options));
-            (unit, beside)
+            auxiliary.extend(log_files::unit(&mut unit, described, options));
+            (unit, auxiliary)
         }
     };
 
@@ -198,6 +209,6 @@ fn render_node(
     exits::add_lines(layout, at, options, &mut unit);
 
     rendering.units.push(unit);
-    rendering.units.extend(beside);
+    rendering.units.extend(auxiliary);
     rendering.units.extend(for_following);
 }

@@ -30,9 +30,9 @@ const MAX_LISTED_DESCENDANTS: usize = 8;
 
 /// Adds a node's `After=` and `Before=` lines.
 pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
-    let place = &layout.nodes[at];
+    let node = &layout.nodes[at];
     let mut before = Vec::new();
-    for &step in place.ancestors.iter().chain([&at]) {
+    for &step in node.ancestors.iter().chain([&at]) {
         before.extend(predecessor_units(layout, step));
         if step != at {
             before.push(layout.nodes[step].unit.clone());
@@ -86,11 +86,11 @@ fn add_optional_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
 
 /// Returns a supervisor's ordering targets.
 pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Unit> {
-    let place = &layout.nodes[at];
-    let NodeKind::Supervisor(supervisor) = place.kind else { return Vec::new() };
+    let node = &layout.nodes[at];
+    let NodeKind::Supervisor(supervisor) = node.kind else { return Vec::new() };
 
     let mut units = Vec::new();
-    let mut above = place.ancestors.clone();
+    let mut above = node.ancestors.clone();
     above.push(at);
     let rows: Vec<&[NodeIndex]> = rows(layout, at).collect();
     for (n, row) in rows.iter().enumerate().take(rows.len().saturating_sub(1)) {
@@ -104,16 +104,16 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
             options,
         );
 
-        let mut behind = predecessor_units(layout, first);
-        behind.extend(row.iter().flat_map(|&child| subtree_units(layout, child)));
+        let mut earlier = predecessor_units(layout, first);
+        earlier.extend(row.iter().flat_map(|&child| subtree_units(layout, child)));
         let rule = "a long list of children is split into groups; this target is reached after its group and the previous one";
-        unit.set(Section::Unit, "After", behind.join(" "), "", rule);
+        unit.set(Section::Unit, "After", earlier.join(" "), "", rule);
 
-        let mut drags = layout.restarted_by(next);
+        let mut restarted_by = layout.restarted_by(next);
         if supervisor.strategy == Strategy::OneForAll {
-            drags.push(next);
+            restarted_by.push(next);
         }
-        add_part_of(layout, &above, &drags, &mut unit);
+        add_part_of(layout, &above, &restarted_by, &mut unit);
         units.push(unit);
     }
 
@@ -121,25 +121,25 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
         return units;
     }
 
-    let name = format!("{}.target", place.stem);
+    let name = format!("{}.target", node.stem);
     let mut unit = target(layout, at, &name, "marks that all children have started", options);
-    if place.parent.is_none() {
+    if node.parent.is_none() {
         let rule = "starting the target starts the tree and waits until all of it is up";
-        unit.set(Section::Unit, "Requires", place.unit.clone(), "", rule);
+        unit.set(Section::Unit, "Requires", node.unit.clone(), "", rule);
     }
 
-    let mut behind = vec![place.unit.clone()];
+    let mut earlier = vec![node.unit.clone()];
     match rows.split_last() {
         Some((last, before)) if supervisor.order == Order::Listed => {
-            behind.extend((0..before.len()).map(|n| row_name(layout, at, n)));
-            behind.extend(last.iter().flat_map(|&child| subtree_units(layout, child)));
+            earlier.extend((0..before.len()).map(|n| row_name(layout, at, n)));
+            earlier.extend(last.iter().flat_map(|&child| subtree_units(layout, child)));
         }
-        _ => behind.extend(place.children.iter().flat_map(|&child| subtree_units(layout, child))),
+        _ => earlier.extend(node.children.iter().flat_map(|&child| subtree_units(layout, child))),
     }
     unit.set(
         Section::Unit,
         "After",
-        behind.join(" "),
+        earlier.join(" "),
         "",
         "starts after everything below the supervisor",
     );
@@ -156,14 +156,19 @@ fn target(layout: &Layout<'_>, at: NodeIndex, name: &str, text: &str, options: &
     unit
 }
 
-fn add_part_of(layout: &Layout<'_>, above: &[NodeIndex], drags: &[NodeIndex], unit: &mut Unit) {
+fn add_part_of(
+    layout: &Layout<'_>,
+    above: &[NodeIndex],
+    restarted_by: &[NodeIndex],
+    unit: &mut Unit,
+) {
     let rule = "this target stops and restarts with the units that it orders, so that the order also applies to restarts";
     unit.set(Section::Unit, "PartOf", layout.unit_names(above.iter().copied()), "", rule);
-    if !drags.is_empty() {
+    if !restarted_by.is_empty() {
         unit.set(
             Section::Unit,
             "PartOf",
-            layout.unit_names(drags.iter().copied()),
+            layout.unit_names(restarted_by.iter().copied()),
             "strategy",
             rule,
         );
@@ -197,18 +202,18 @@ fn has_target(layout: &Layout<'_>, at: NodeIndex) -> bool {
 /// Returns the units that represent a node and its descendants. Templates are left out, because
 /// they cannot be named in a dependency.
 pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
-    let place = &layout.nodes[at];
-    match place.kind {
+    let node = &layout.nodes[at];
+    match node.kind {
         NodeKind::Supervisor(_) if has_target(layout, at) => {
-            vec![place.unit.clone(), format!("{}.target", place.stem)]
+            vec![node.unit.clone(), format!("{}.target", node.stem)]
         }
         NodeKind::Supervisor(_) => {
-            let below = place.children.iter().flat_map(|&child| subtree_units(layout, child));
-            std::iter::once(place.unit.clone()).chain(below).collect()
+            let below = node.children.iter().flat_map(|&child| subtree_units(layout, child));
+            std::iter::once(node.unit.clone()).chain(below).collect()
         }
         // A unit that is ordered after a job would wait for its whole run.
-        NodeKind::Worker(_) if place.is_job() => Vec::new(),
-        NodeKind::Worker(_) => vec![place.unit.clone()],
+        NodeKind::Worker(_) if node.is_job() => Vec::new(),
+        NodeKind::Worker(_) => vec![node.unit.clone()],
         NodeKind::Template(_) => Vec::new(),
     }
 }
@@ -216,9 +221,9 @@ pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
 /// Splits a supervisor's children into rows. With `order = "dependencies"` there is only one row.
 fn rows<'l>(layout: &'l Layout<'_>, at: NodeIndex) -> impl Iterator<Item = &'l [NodeIndex]> {
     let children = &layout.nodes[at].children;
-    let listed =
+    let is_listed =
         matches!(layout.nodes[at].kind, NodeKind::Supervisor(s) if s.order == Order::Listed);
-    children.chunks(if listed { ROW_LENGTH } else { children.len().max(1) })
+    children.chunks(if is_listed { ROW_LENGTH } else { children.len().max(1) })
 }
 
 fn row_name(layout: &Layout<'_>, at: NodeIndex, n: usize) -> String {
@@ -244,7 +249,10 @@ pub fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
             Order::Dependencies => true,
             Order::Listed => matches!(above.strategy, Strategy::RestForOne | Strategy::OneForAll),
         });
-        for elder in layout.predecessors(step).into_iter().filter(|_| relies) {
+        if !relies {
+            continue;
+        }
+        for elder in layout.predecessors(step) {
             found.extend(layout.nodes[elder].subtree.clone());
         }
     }

@@ -83,8 +83,10 @@ pub(super) fn restore_line(line: &str) -> String {
         return line.replacen(PREFIX, "", 1);
     }
 
-    match value.split_once(&format!(" units {WRAPPER} -- ")).filter(|_| key.starts_with("Exec")) {
-        Some((program, command)) => format!("{key}={}{command}", split_prefix(program).0),
-        None => line.to_owned(),
+    if key.starts_with("Exec")
+        && let Some((program, command)) = value.split_once(&format!(" units {WRAPPER} -- "))
+    {
+        return format!("{key}={}{command}", split_prefix(program).0);
     }
+    line.to_owned()
 }

@@ -21,10 +21,12 @@ pub(in crate::units) fn format(terms: &Terms) -> Vec<String> {
     if let Some(limit) = &terms.limit {
         options.push(format!("--limit-intensity={}", limit.intensity));
         options.push(format!("--limit-period={}", seconds(limit.period)));
-        options.extend(
-            (limit.exhausted == Exhausted::Park).then(|| "--limit-exhausted=park".to_owned()),
-        );
-        options.extend(limit.retry_after.map(|time| format!("--limit-retry-after={}", show(time))));
+        if limit.exhausted == Exhausted::Park {
+            options.push("--limit-exhausted=park".to_owned());
+        }
+        if let Some(time) = limit.retry_after {
+            options.push(format!("--limit-retry-after={}", show(time)));
+        }
     }
     if let Some(backoff) = &terms.backoff {
         options.extend([
@@ -36,7 +38,9 @@ pub(in crate::units) fn format(terms: &Terms) -> Vec<String> {
             format!("--backoff-reset-after={}", show(backoff.reset_after)),
         ]);
     }
-    options.extend(terms.retries.then(|| "--initial-start=retry".to_owned()));
+    if terms.retries {
+        options.push("--initial-start=retry".to_owned());
+    }
 
     options
 }

@@ -51,49 +51,8 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
         let above_path = path.rsplit_once('/').map_or(path, |(above, _)| above);
         lines.push(match verb {
             "admit" => {
-                let words = words.split(' ').skip(1).map(|word| word.trim_matches('"'));
-                let terms =
-                    Admission::parse(words).map(|admission| admission.terms).unwrap_or_default();
-                if let Some((most, period)) = terms.intensity {
-                    helper(
-                        &above,
-                        "meter",
-                        above_path,
-                        helper_service(&format!("{state} {most} {period}")),
-                    );
-                }
-
-                if let Some(limit) = &terms.limit {
-                    let escalates = limit.exhausted != Exhausted::Park;
-                    let then = if escalates {
-                        format!("[Unit]\nOnFailure={above}-abort.service\n")
-                    } else {
-                        String::new()
-                    };
-                    let counts =
-                        helper_service(&format!("{state} {} {}", limit.intensity, limit.period));
-                    helper(stem, "meter", path, then + &counts);
-                    if let Some(after) = limit.retry_after {
-                        helper(
-                            stem,
-                            "retry",
-                            path,
-                            helper_service(&after.as_secs_f64().to_string()),
-                        );
-                    }
-                }
-
-                if let Some(backoff) = &terms.backoff {
-                    let [first, max, reset] = [backoff.first, backoff.max, backoff.reset_after]
-                        .map(|time| time.as_millis());
-                    let factor = (backoff.factor.clamp(1.0, 1e6) * 100.0).round();
-                    let immediate = backoff.immediate;
-                    let jitter = backoff.jitter_percent;
-                    let name = escape::word(name);
-                    let waits =
-                        format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
-                    helper(stem, "delay", path, helper_service(&waits));
-                }
+                let subject = Subject { name, stem, path, above: &above, above_path, state };
+                add_admission_helpers(words, &subject, &mut helper);
                 String::new()
             }
             "if-exists" => {
@@ -135,6 +94,58 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     helpers
 }
 
+/// The unit that calls `woodward units admit`, and its supervisor.
+struct Subject<'a> {
+    name: &'a str,
+    stem: &'a str,
+    path: &'a str,
+    /// The stem of the supervisor's unit.
+    above: &'a str,
+    above_path: &'a str,
+    /// The supervisor's state directory.
+    state: &'a str,
+}
+
+/// Turns the restart limits and the backoff in the arguments of `woodward units admit` into helper
+/// units. `helper` takes the stem, the kind, the path and the lines of each.
+fn add_admission_helpers(
+    words: &str,
+    subject: &Subject<'_>,
+    helper: &mut impl FnMut(&str, &str, &str, String),
+) {
+    let Subject { name, stem, path, above, above_path, state } = *subject;
+    let words = words.split(' ').skip(1).map(|word| word.trim_matches('"'));
+    let terms = Admission::parse(words).map(|admission| admission.terms).unwrap_or_default();
+    if let Some((most, period)) = terms.intensity {
+        helper(above, "meter", above_path, helper_service(&format!("{state} {most} {period}")));
+    }
+
+    if let Some(limit) = &terms.limit {
+        let escalates = limit.exhausted != Exhausted::Park;
+        let then = if escalates {
+            format!("[Unit]\nOnFailure={above}-abort.service\n")
+        } else {
+            String::new()
+        };
+        let counts = helper_service(&format!("{state} {} {}", limit.intensity, limit.period));
+        helper(stem, "meter", path, then + &counts);
+        if let Some(after) = limit.retry_after {
+            helper(stem, "retry", path, helper_service(&after.as_secs_f64().to_string()));
+        }
+    }
+
+    if let Some(backoff) = &terms.backoff {
+        let [first, max, reset] =
+            [backoff.first, backoff.max, backoff.reset_after].map(|time| time.as_millis());
+        let factor = (backoff.factor.clamp(1.0, 1e6) * 100.0).round();
+        let immediate = backoff.immediate;
+        let jitter = backoff.jitter_percent;
+        let name = escape::word(name);
+        let waits = format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
+        helper(stem, "delay", path, helper_service(&waits));
+    }
+}
+
 /// Rewrites a line that does not call `woodward units`.
 fn rewrite_plain_line(line: &str) -> String {
     match line.split_once('=') {
@@ -153,7 +164,10 @@ fn rewrite_plain_line(line: &str) -> String {
 /// arguments.
 fn parse_units_call(line: &str) -> Option<(&str, &str, &str)> {
     let (key, value) = line.split_once('=')?;
-    let (_, words) = value.split_once(" units ").filter(|_| key.starts_with("Exec"))?;
+    if !key.starts_with("Exec") {
+        return None;
+    }
+    let (_, words) = value.split_once(" units ")?;
     let (verb, rest) = words.split_once(' ')?;
     let (state, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     state.starts_with("%t/woodward-units/").then_some((verb, state, rest))

@@ -16,22 +16,22 @@ use crate::units::{Section, Unit};
 
 /// Adds a node's `PartOf=` lines.
 pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
-    let place = &layout.nodes[at];
-    let drags = layout.restarted_by(at);
-    if place.parent.is_none() {
-        let target = format!("{}.target", place.stem);
+    let node = &layout.nodes[at];
+    let restarted_by = layout.restarted_by(at);
+    if node.parent.is_none() {
+        let target = format!("{}.target", node.stem);
         unit.set(Section::Unit, "PartOf", target, "", "stopping the target stops the tree");
         return;
     }
-    add_part_of(layout, place, &drags, unit);
+    add_part_of(layout, node, &restarted_by, unit);
 }
 
-fn add_part_of(layout: &Layout<'_>, place: &Node<'_>, drags: &[NodeIndex], unit: &mut Unit) {
-    let above = layout.unit_names(place.ancestors.iter().copied());
+fn add_part_of(layout: &Layout<'_>, node: &Node<'_>, restarted_by: &[NodeIndex], unit: &mut Unit) {
+    let above = layout.unit_names(node.ancestors.iter().copied());
     let rule = "a child stops and restarts with every supervisor above it";
     unit.set(Section::Unit, "PartOf", above, "", rule);
-    if !drags.is_empty() {
-        let siblings = layout.unit_names(drags.iter().copied());
+    if !restarted_by.is_empty() {
+        let siblings = layout.unit_names(restarted_by.iter().copied());
         unit.set(
             Section::Unit,
             "PartOf",

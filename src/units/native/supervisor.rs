@@ -19,9 +19,10 @@ const SLEEP_SYSCALLS: &str =
 /// Lets `systemctl disable` apply to those of a child's `units` that its supervisor starts.
 pub(super) fn add_install_sections(layout: &Layout<'_>, at: NodeIndex, units: &mut [Unit]) {
     let node = &layout.nodes[at];
-    let Some(parent) = node.parent.filter(|_| !layout.is_template(at) && !node.is_manual()) else {
+    let Some(parent) = node.parent else { return };
+    if layout.is_template(at) || node.is_manual() {
         return;
-    };
+    }
 
     for unit in units {
         let is_wanted = if node.lazy {
@@ -44,11 +45,11 @@ pub fn anchor(
     supervisor: &Supervisor,
     options: &Options,
 ) -> Unit {
-    let place = &layout.nodes[at];
-    let mut unit = Unit::new(place.unit.clone(), place.path.clone());
-    common::add_description(&mut unit, place.description.unwrap_or(&place.path), options);
+    let node = &layout.nodes[at];
+    let mut unit = Unit::new(node.unit.clone(), node.path.clone());
+    common::add_description(&mut unit, node.description.unwrap_or(&node.path), options);
 
-    let wanted: Vec<NodeIndex> = place
+    let wanted: Vec<NodeIndex> = node
         .children
         .iter()
         .copied()
@@ -67,7 +68,7 @@ pub fn anchor(
         let rule = "the targets that order the children stay active as long as the supervisor does";
         unit.set(Section::Unit, "Wants", targets, "", rule);
     }
-    if place.parent.is_none() && options.scope == Scope::System {
+    if node.parent.is_none() && options.scope == Scope::System {
         supervised::order_after_network(&mut unit);
     }
 
@@ -82,40 +83,23 @@ pub fn anchor(
     unit.set(
         Section::Service,
         "Slice",
-        slices::name(&place.path, options),
+        slices::name(&node.path, options),
         "",
         "the supervisor's cgroup",
     );
     unit.set(
         Section::Service,
         "RuntimeDirectory",
-        place.relative_state_dir(),
+        node.relative_state_dir(),
         "intensity",
         "stores the restart count, which is discarded when the supervisor stops",
     );
 
     if options.scope == Scope::System {
-        // Mounts and long system call lists each add milliseconds to every start, so avoid both.
-        // The list also covers distributions whose `sleep` is written in Rust. Other calls
-        // fail with EPERM instead of killing the process.
-        for (key, value) in [
-            ("NoNewPrivileges", "yes"),
-            ("CapabilityBoundingSet", ""),
-            ("SystemCallArchitectures", "native"),
-            ("SystemCallFilter", SLEEP_SYSCALLS),
-            ("SystemCallErrorNumber", "EPERM"),
-        ] {
-            unit.set(
-                Section::Service,
-                key,
-                value,
-                "",
-                "hardening: the placeholder process only sleeps, so it needs no privileges",
-            );
-        }
+        add_hardening(&mut unit);
     }
 
-    if let Some(child) = place.child {
+    if let Some(child) = node.child {
         worker::add_restart_lines(child.restart, &mut unit);
     } else {
         let rule = "the tree restarts if its placeholder is killed, at most once a second";
@@ -123,8 +107,8 @@ pub fn anchor(
         unit.set(Section::Service, "RestartSec", "1s", "", rule);
         unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
     }
-    gate::of_anchor(place, supervisor, options, &mut unit);
-    if place.parent.is_none() {
+    gate::of_anchor(node, supervisor, options, &mut unit);
+    if node.parent.is_none() {
         let target = match options.scope {
             Scope::System => "multi-user.target",
             Scope::User => "default.target",
@@ -138,4 +122,26 @@ pub fn anchor(
         );
     }
     unit
+}
+
+/// Takes all privileges from the placeholder process of an anchor.
+fn add_hardening(unit: &mut Unit) {
+    // Mounts and long system call lists each add milliseconds to every start, so avoid both.
+    // The list also covers distributions whose `sleep` is written in Rust. Other calls
+    // fail with EPERM instead of killing the process.
+    for (key, value) in [
+        ("NoNewPrivileges", "yes"),
+        ("CapabilityBoundingSet", ""),
+        ("SystemCallArchitectures", "native"),
+        ("SystemCallFilter", SLEEP_SYSCALLS),
+        ("SystemCallErrorNumber", "EPERM"),
+    ] {
+        unit.set(
+            Section::Service,
+            key,
+            value,
+            "",
+            "hardening: the placeholder process only sleeps, so it needs no privileges",
+        );
+    }
 }

@@ -25,12 +25,12 @@ pub fn render(
     options: &Options,
     rendering: &mut Rendering,
 ) {
-    let place = &layout.nodes[at];
-    let (Some(child), Some((parent, supervisor))) = (place.child, layout.supervisor_of(at)) else {
+    let node = &layout.nodes[at];
+    let (Some(child), Some((parent, supervisor))) = (node.child, layout.supervisor_of(at)) else {
         return;
     };
 
-    let mut service = Unit::new(place.unit.clone(), place.path.clone());
+    let mut service = Unit::new(node.unit.clone(), node.path.clone());
     if !spec.ends.success.is_empty() {
         let statuses: Vec<String> =
             spec.ends.success.iter().copied().map(worker::format_status).collect();
@@ -52,7 +52,7 @@ pub fn render(
 
     // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due
     // time.
-    let above = layout.unit_names(place.ancestors.iter().copied());
+    let above = layout.unit_names(node.ancestors.iter().copied());
     service.set(
         Section::Unit,
         "StopPropagatedFrom",
@@ -89,21 +89,21 @@ pub fn render(
     let rule = "records the result of the run, and sends the configured alerts if it has failed";
     service.set(Section::Service, "ExecStopPost", format!("-{command}"), "schedule", rule);
 
-    let timer = unit(place, schedule, above, options, &mut rendering.deviations);
+    let timer = unit(node, schedule, above, options, &mut rendering.deviations);
     let log_files = log_files::unit(&mut service, plan, options);
     rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
 
 /// Returns the timer of a job, which is a part of the units in `above`.
 pub(super) fn unit(
-    place: &Node<'_>,
+    node: &Node<'_>,
     schedule: &Schedule,
     above: String,
     options: &Options,
     deviations: &mut Vec<Deviates>,
 ) -> Unit {
-    let mut timer = Unit::new(place.wanted_unit(), place.path.clone());
-    common::add_description(&mut timer, &format!("{}: {schedule}", place.path), options);
+    let mut timer = Unit::new(node.wanted_unit(), node.path.clone());
+    common::add_description(&mut timer, &format!("{}: {schedule}", node.path), options);
     timer.set(
         Section::Unit,
         "PartOf",
@@ -113,7 +113,7 @@ pub(super) fn unit(
     );
 
     let mut deviates = |deviation, text: &str| {
-        deviations.push(Deviates { deviation, path: place.path.clone(), text: text.to_owned() });
+        deviations.push(Deviates { deviation, path: node.path.clone(), text: text.to_owned() });
     };
     add_timer_lines(schedule, options, &mut timer, &mut deviates);
     timer

@@ -134,15 +134,16 @@ pub(super) fn is_step(layout: &Layout<'_>, at: NodeIndex) -> bool {
 /// names them itself.
 pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
-    let is_external = matches!(node.kind, NodeKind::Worker(worker) if worker.is_external());
+    if matches!(node.kind, NodeKind::Worker(worker) if worker.is_external()) {
+        return Vec::new();
+    }
 
     let mut found = Vec::new();
-    for &step in std::iter::once(&at).chain(node.ancestors.iter().rev()).filter(|_| !is_external) {
-        let Some((_, above)) =
-            layout.supervisor_of(step).filter(|(_, above)| above.contains_failures)
-        else {
+    for &step in std::iter::once(&at).chain(node.ancestors.iter().rev()) {
+        let Some((_, above)) = layout.supervisor_of(step) else { break };
+        if !above.contains_failures {
             break;
-        };
+        }
         if above.order == Order::Dependencies
             && (step != at || above.strategy != Strategy::OneForAll)
         {

@@ -57,27 +57,31 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
 /// Adds the lists of the statuses that are a success, prevent a restart, or force one.
 pub(super) fn add_exit_statuses(child: &Child, worker: &Worker, unit: &mut Unit) {
     let ends = &worker.ends;
-    let asked = match child.shutdown {
+    let stop_signal = match child.shutdown {
         Shutdown::BrutalKill => SIGKILL,
         Shutdown::Time(_) | Shutdown::Infinity => ends.stop_signal,
     };
-    let strange = (!worker.oneshot && !worker.is_external() && !CLEAN_SIGNALS.contains(&asked))
-        .then_some(Status::Signal(asked));
+    // `clean` has the signals that are a clean exit for systemd, but a crash for the tree.
+    let mut clean = Vec::new();
     let mut success = ends.success.clone();
-    success.extend(strange.filter(|status| !ends.success.contains(status)));
-
-    let clean = CLEAN_SIGNALS.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);
-    let mut force: Vec<Status> = match child.restart {
-        Restart::Transient => {
-            clean.chain(strange).filter(|status| !ends.success.contains(status)).collect()
+    if !worker.oneshot {
+        clean.extend(CLEAN_SIGNALS.map(Status::Signal));
+        let stop = Status::Signal(stop_signal);
+        if !worker.is_external() && !clean.contains(&stop) && !success.contains(&stop) {
+            success.push(stop);
+            clean.push(stop);
         }
+    }
+    clean.retain(|status| !ends.success.contains(status));
+    let mut force = match child.restart {
+        Restart::Transient => clean,
         Restart::Permanent | Restart::Temporary => Vec::new(),
     };
     // systemd does not allow this for a one-shot, and does not need it: there, every signal is a
     // failure.
-    force.extend(
-        ends.force.iter().filter(|_| child.restart != Restart::Temporary && !worker.oneshot),
-    );
+    if child.restart != Restart::Temporary && !worker.oneshot {
+        force.extend(&ends.force);
+    }
 
     let lists: [(&'static str, &[Status], &'static str, &'static str); 3] = [
         (

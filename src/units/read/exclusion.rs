@@ -34,7 +34,9 @@ impl Exclusion {
             }
         }
         for (companions, pulls) in companions.iter_mut().zip(&pulls) {
-            companions.extend(pulls.first().filter(|_| pulls.len() == 1));
+            if pulls.len() == 1 {
+                companions.extend(pulls);
+            }
         }
         Exclusion { companions, conflicts }
     }

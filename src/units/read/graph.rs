@@ -86,6 +86,14 @@ fn builds_a_name(mention: &Mention) -> bool {
     })
 }
 
+/// The state of a unit in the depth-first search for ordering cycles.
+#[derive(Clone, Copy, PartialEq)]
+enum Visit {
+    Unvisited,
+    OnPath,
+    Done,
+}
+
 /// The type and restart settings of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
@@ -336,17 +344,17 @@ impl UnitGraph {
 
         for edge in &self.edges {
             let Some(to) = edge.to else { continue };
-            let default = |at: usize| {
+            let has_defaults = |at: usize| {
                 let text = self.units[at].loaded.text("Unit", "DefaultDependencies", "yes");
                 values::boolean(&text) != Some(false)
             };
             let pulls =
                 ["Wants", "Requires", "Requisite", "BindsTo", "Upholds"].contains(&edge.key);
-            let target = self.units[edge.from].loaded.name.kind == "target";
+            let is_target = self.units[edge.from].loaded.name.kind == "target";
             if pulls
-                && target
-                && default(edge.from)
-                && default(to)
+                && is_target
+                && has_defaults(edge.from)
+                && has_defaults(to)
                 && !self.after[to].contains_key(&edge.from)
             {
                 self.after[edge.from].entry(to).or_insert(None);
@@ -371,50 +379,49 @@ impl UnitGraph {
         let exclusion = Exclusion::new(self.units.len(), &self.edges);
         let mut found: BTreeSet<Vec<usize>> = BTreeSet::new();
 
-        // Depth-first search states: 0 is unvisited, 1 is on the current path, 2 is done.
-        let mut state = vec![0; self.units.len()];
+        let mut state = vec![Visit::Unvisited; self.units.len()];
         for start in 0..self.units.len() {
-            let mut way: Vec<(usize, Vec<usize>)> = Vec::new();
+            let mut path: Vec<(usize, Vec<usize>)> = Vec::new();
             // Of two mutually exclusive units, one is always being stopped, and stops run first.
             let elders = |at: usize| {
                 let elders = self.after[at].keys().copied();
                 elders.filter(|elder| !exclusion.are_exclusive(at, *elder)).collect::<Vec<_>>()
             };
-            if state[start] == 0 {
-                state[start] = 1;
-                way.push((start, elders(start)));
+            if state[start] == Visit::Unvisited {
+                state[start] = Visit::OnPath;
+                path.push((start, elders(start)));
             }
 
-            while let Some((at, left)) = way.last_mut() {
+            while let Some((at, left)) = path.last_mut() {
                 let at = *at;
                 let Some(next) = left.pop() else {
-                    state[at] = 2;
-                    way.pop();
+                    state[at] = Visit::Done;
+                    path.pop();
                     continue;
                 };
                 match state[next] {
-                    0 => {
-                        state[next] = 1;
-                        way.push((next, elders(next)));
+                    Visit::Unvisited => {
+                        state[next] = Visit::OnPath;
+                        path.push((next, elders(next)));
                     }
-                    1 => {
-                        let from = way.iter().position(|(at, _)| *at == next).unwrap_or_default();
-                        let mut circle: Vec<usize> =
-                            way[from..].iter().map(|(at, _)| *at).collect();
-                        let least = circle
+                    Visit::OnPath => {
+                        let from = path.iter().position(|(at, _)| *at == next).unwrap_or_default();
+                        let mut cycle: Vec<usize> =
+                            path[from..].iter().map(|(at, _)| *at).collect();
+                        let least = cycle
                             .iter()
                             .enumerate()
                             .min_by_key(|(_, at)| **at)
                             .map_or(0, |(n, _)| n);
-                        circle.rotate_left(least);
-                        let meet = |at: &usize| {
-                            !circle.iter().any(|other| exclusion.are_exclusive(*at, *other))
+                        cycle.rotate_left(least);
+                        let can_run_with_others = |at: &usize| {
+                            !cycle.iter().any(|other| exclusion.are_exclusive(*at, *other))
                         };
-                        if circle.iter().all(meet) {
-                            found.insert(circle);
+                        if cycle.iter().all(can_run_with_others) {
+                            found.insert(cycle);
                         }
                     }
-                    _ => {}
+                    Visit::Done => {}
                 }
             }
         }
@@ -429,8 +436,8 @@ impl Service {
         let text = |key: &str, default: &str| loaded.text("Service", key, default);
         let known =
             |kind: &String| TYPES.iter().any(|(name, since)| name == kind && *since <= release.0);
-        let diagnostic = Some(text("Type", "")).filter(known);
-        let kind = diagnostic.unwrap_or_else(|| {
+        let declared = Some(text("Type", "")).filter(known);
+        let kind = declared.unwrap_or_else(|| {
             let commands = loaded.commands("Service", "ExecStart");
             match (loaded.last("Service", "BusName"), commands.is_empty()) {
                 (Some(_), _) => "dbus",
@@ -445,16 +452,16 @@ impl Service {
             loaded.last(section, key).and_then(|a| values::span(&loaded.name.expand(&a.value).0))
         };
 
-        let either = |keys: &[&str]| {
-            let diagnostic = |a: &&Assignment| {
+        let last_of = |keys: &[&str]| {
+            let is_effective = |a: &&Assignment| {
                 keys.contains(&&*a.key)
                     && (a.section == "Unit"
                         || (a.section == "Service" && a.key != "StartLimitIntervalSec"))
             };
-            loaded.assignments.iter().rfind(diagnostic)
+            loaded.assignments.iter().rfind(is_effective)
         };
-        let interval = either(&["StartLimitIntervalSec", "StartLimitInterval"]);
-        let burst = either(&["StartLimitBurst"]);
+        let interval = last_of(&["StartLimitIntervalSec", "StartLimitInterval"]);
+        let burst = last_of(&["StartLimitBurst"]);
         let seconds =
             interval.and_then(|a| values::span(&a.value)).unwrap_or(Duration::from_secs(10));
         let starts = burst.and_then(|a| a.value.parse().ok()).unwrap_or(5);

@@ -141,7 +141,8 @@ pub enum Wrong {
 /// Returns why a release ignores an assignment in a unit of this type, or `None` if it accepts the
 /// key.
 pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wrong> {
-    let (section, key) = (&*assignment.section, &*assignment.key);
+    let section = &*assignment.section;
+    let key = &*assignment.key;
     if section.starts_with("X-") || key.starts_with("X-") {
         return None;
     }
@@ -178,7 +179,8 @@ pub(super) fn warning(
     assignment: &Assignment,
     release: Release,
 ) -> Diagnostic {
-    let (section, key) = (&*assignment.section, &*assignment.key);
+    let section = &*assignment.section;
+    let key = &*assignment.key;
     let mut diagnostic = assignment.at_key(Severity::Warning, "");
     match wrong {
         Wrong::Section => {

@@ -64,17 +64,16 @@ pub fn span(text: &str) -> Option<Duration> {
     }
     let mut total: u128 = 0;
     while !rest.is_empty() {
-        let (thousandths, behind) = number(rest)?;
-        let behind = behind.trim_start();
-        let unit = TIME_UNITS.iter().find(|(unit, _)| behind.starts_with(unit));
+        let (scaled, after) = number(rest)?;
+        let after = after.trim_start();
+        let unit = TIME_UNITS.iter().find(|(unit, _)| after.starts_with(unit));
         let (length, factor) = unit.map_or((0, 1_000_000), |(unit, factor)| (unit.len(), *factor));
-        total += thousandths * u128::from(factor) / SCALE;
-        let behind = &behind[length..];
-        if unit.is_none() && !behind.is_empty() && !behind.starts_with(|c: char| c.is_ascii_digit())
-        {
+        total += scaled * u128::from(factor) / SCALE;
+        let after = &after[length..];
+        if unit.is_none() && !after.is_empty() && !after.starts_with(|c: char| c.is_ascii_digit()) {
             return None;
         }
-        rest = behind.trim_start();
+        rest = after.trim_start();
     }
     u64::try_from(total).ok().map(Duration::from_micros)
 }

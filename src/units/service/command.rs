@@ -106,45 +106,52 @@ impl Writer<'_> {
         }
 
         if plan.command_on_restart.is_some() {
-            let line = match self.options.scope {
-                Scope::System => {
-                    let marker = format!("/run{}", self.started_marker_name());
-                    escape::command(
-                        "-+",
-                        &[&*self.options.program.to_string_lossy(), "units", "started", &marker],
-                    )
-                }
-                Scope::User => {
-                    let script = format!(
-                        "case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) : > {};; esac",
-                        self.started_marker()
-                    );
-                    escape::command("-", &[SHELL, "-c", &script])
-                }
-            };
-            let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
-            self.set("ExecStopPost", line, "command_on_restart", rule);
+            self.add_started_marker();
         }
 
         if let Some(reload) = &plan.reload {
-            match reload {
-                Reload::Signal(number) => {
-                    let name = systemd_signal_name(*number);
-                    let line = format!(
-                        "/bin/kill -s {} $MAINPID",
-                        name.strip_prefix("SIG").unwrap_or(&name)
-                    );
-                    self.set(
-                        "ExecReload",
-                        line,
-                        "reload.signal",
-                        "Sends this signal to the main process.",
-                    );
-                }
-                Reload::Command(command) => {
-                    let line = self.hook_command_line("", command);
-                    self.set("ExecReload", line, "reload.command", "The service's reload command.");
-                }
+            self.add_reload(reload);
+        }
+    }
+
+    /// Adds the command that creates the file by which the next start chooses `command_on_restart`.
+    fn add_started_marker(&mut self) {
+        let line = match self.options.scope {
+            Scope::System => {
+                let marker = format!("/run{}", self.started_marker_name());
+                escape::command(
+                    "-+",
+                    &[&*self.options.program.to_string_lossy(), "units", "started", &marker],
+                )
+            }
+            Scope::User => {
+                let script = format!(
+                    "case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) : > {};; esac",
+                    self.started_marker()
+                );
+                escape::command("-", &[SHELL, "-c", &script])
+            }
+        };
+        let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
+        self.set("ExecStopPost", line, "command_on_restart", rule);
+    }
+
+    fn add_reload(&mut self, reload: &Reload) {
+        match reload {
+            Reload::Signal(number) => {
+                let name = systemd_signal_name(*number);
+                let line =
+                    format!("/bin/kill -s {} $MAINPID", name.strip_prefix("SIG").unwrap_or(&name));
+                self.set(
+                    "ExecReload",
+                    line,
+                    "reload.signal",
+                    "Sends this signal to the main process.",
+                );
+            }
+            Reload::Command(command) => {
+                let line = self.hook_command_line("", command);
+                self.set("ExecReload", line, "reload.command", "The service's reload command.");
             }
         }
     }
@@ -220,7 +227,7 @@ impl Writer<'_> {
                 "shutdown",
                 "With brutal_kill, the service is killed at once.",
             );
-        } else if stop.signal != 15 {
+        } else if stop.signal != nix::libc::SIGTERM {
             self.set(
                 "KillSignal",
                 systemd_signal_name(stop.signal),
@@ -258,13 +265,13 @@ impl Writer<'_> {
     /// both the stop and the cleanup, and the cleanup needs [`TIDYING`].
     fn wrapper_stop_timeout(&self) -> Option<Duration> {
         let Shutdown::Time(time) = self.child.shutdown else { return None };
-        let sick = match &self.child.kind {
+        let when_unhealthy = match &self.child.kind {
             Kind::Worker(worker) => worker.shutdown_if_sick,
             Kind::Supervisor(_) => None,
         };
         // The wrapper cannot tell why it is being stopped, so use the longer of the two timeouts.
-        let time = match sick {
-            Some(Shutdown::Time(sick)) => time.max(sick),
+        let time = match when_unhealthy {
+            Some(Shutdown::Time(when_unhealthy)) => time.max(when_unhealthy),
             Some(Shutdown::Infinity) => return None,
             Some(Shutdown::BrutalKill) | None => time,
         };
@@ -277,14 +284,15 @@ impl Writer<'_> {
     fn with_stop_timeout(&self, command: &[String]) -> Vec<String> {
         let mut command = command.to_vec();
         if let Some(time) = self.wrapper_stop_timeout() {
-            let asked = Some(self.plan.stop.signal).filter(|number| *number != nix::libc::SIGTERM);
-            let asked =
-                asked.map(|number| format!("--stop-signal={}", systemd_signal_name(number)));
+            let mut options = Vec::new();
+            let signal = self.plan.stop.signal;
+            if signal != nix::libc::SIGTERM {
+                options.push(format!("--stop-signal={}", systemd_signal_name(signal)));
+            }
+            options.push(format!("--shutdown={}", escape::time(time)));
+            // The options follow `woodward` and its subcommand.
             let at = command.len() - without_pipe(&command).len() + 2;
-            command.splice(
-                at..at,
-                asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]),
-            );
+            command.splice(at..at, options);
         }
         command
     }
@@ -292,13 +300,13 @@ impl Writer<'_> {
     /// Formats the main command, wrapped in `woodward ready` if the readiness probe needs that.
     fn main_command_line(&self, command: &[String]) -> String {
         let command = readiness::wrap(self.plan, self.child, self.options, command);
-        match redirection(self.plan).filter(|_| self.probes_log()) {
+        match redirection(self.plan) {
             // The probe must see the output before it goes to the file.
-            Some((statement, _)) => {
+            Some((statement, _)) if self.probes_log() => {
                 let script = format!("{statement}; exec {}", escape::shell_words(&command));
                 self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
             }
-            None => self.escape_command(&command),
+            _ => self.escape_command(&command),
         }
     }
 
@@ -309,9 +317,11 @@ impl Writer<'_> {
     /// Formats a hook's command line. It goes through a shell if systemd cannot express its program
     /// or its environment.
     fn hook_command_line(&mut self, prefix: &str, command: &[String]) -> String {
-        let odd = variables_needing_env(self.plan);
+        let env_variables = variables_needing_env(self.plan);
         match self.without_shell(command) {
-            Some(command) if odd.is_empty() => prefix.to_owned() + &self.escape_command(&command),
+            Some(command) if env_variables.is_empty() => {
+                prefix.to_owned() + &self.escape_command(&command)
+            }
             _ => {
                 let script = exec_statement(self.plan, command);
                 prefix.to_owned()
@@ -328,12 +338,14 @@ impl Writer<'_> {
     /// is known only at run time.
     fn without_shell(&self, command: &[String]) -> Option<Vec<String>> {
         let program = command.first()?;
-        if escape::is_program(program) {
-            let path = !program.contains('/') && self.needs_env_lookup();
-            let env = path.then(|| "/usr/bin/env".to_owned());
-            return Some(env.into_iter().chain(command.iter().cloned()).collect());
+        if !escape::is_program(program) {
+            return None;
         }
-        None
+        let mut words = command.to_vec();
+        if !program.contains('/') && self.needs_env_lookup() {
+            words.insert(0, "/usr/bin/env".to_owned());
+        }
+        Some(words)
     }
 
     /// Returns the shell script for the main process, if it needs one, and the tree key that makes
@@ -347,7 +359,9 @@ impl Writer<'_> {
             steps.push(format!("exec <>{}; unset RUNTIME_DIRECTORY", self.pipe_file()));
             key = "stdin";
         }
-        if let Some((statement, reason)) = redirection(plan).filter(|_| !self.probes_log()) {
+        if let Some((statement, reason)) = redirection(plan)
+            && !self.probes_log()
+        {
             steps.push(statement);
             key = reason;
         }
@@ -444,14 +458,14 @@ impl Writer<'_> {
 /// privileges, outside the sandbox.
 pub(in crate::units) fn directories_command(plan: &WorkerPlan, options: &Options) -> String {
     let is_system = options.scope == Scope::System;
-    let of = |what: &str, name: &Option<String>| {
-        Some(format!("--{what}={}", name.as_ref().filter(|_| is_system)?))
-    };
-
     let mut words =
         vec![options.program.display().to_string(), "units".to_owned(), "directories".to_owned()];
-    words.extend(of("user", &plan.identity.user));
-    words.extend(of("group", &plan.identity.group));
+    if is_system && let Some(user) = &plan.identity.user {
+        words.push(format!("--user={user}"));
+    }
+    if is_system && let Some(group) = &plan.identity.group {
+        words.push(format!("--group={group}"));
+    }
     words.push("--".to_owned());
     words.extend(plan.directories.iter().map(|directory| directory.display().to_string()));
 
@@ -460,18 +474,18 @@ pub(in crate::units) fn directories_command(plan: &WorkerPlan, options: &Options
 
 /// Returns the `exec` statement with which a shell replaces itself by the command.
 pub(in crate::units) fn exec_statement(plan: &WorkerPlan, command: &[String]) -> String {
-    let odd = variables_needing_env(plan);
+    let env_variables = variables_needing_env(plan);
     let program = command.first().map_or("", String::as_str);
     // Not every shell's `exec` accepts `--`.
-    if odd.is_empty() && !program.starts_with('-') {
+    if env_variables.is_empty() && !program.starts_with('-') {
         return format!("exec {}", escape::shell_words(command));
     }
     let variable = |(name, value): &(&str, &str)| escape::shell(&format!("{name}={value}")) + " ";
-    let variables: String = odd.iter().map(variable).collect();
+    let variables: String = env_variables.iter().map(variable).collect();
     // `env` would mistake a program with `=` in its name for a variable, so start it through
     // `nice`.
-    let behind = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
-    format!("exec /usr/bin/env -- {variables}{behind}{}", escape::shell_words(command))
+    let launcher = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
+    format!("exec /usr/bin/env -- {variables}{launcher}{}", escape::shell_words(command))
 }
 
 /// Returns whether `path` is inside, or above, one of the directories that are created before each

@@ -40,9 +40,10 @@ impl Writer<'_> {
             // starts.
             let is_from_file =
                 secret_names.contains(name) && !self.options.environment.contains(pair);
-            if !escape::is_variable(name, value) {
-                copied_secrets.extend(is_from_file.then_some(name.as_str()));
-            } else if !is_from_file {
+            let is_accepted = escape::is_variable(name, value);
+            if is_from_file && !is_accepted {
+                copied_secrets.push(name.as_str());
+            } else if !is_from_file && is_accepted {
                 let line = escape::word(&format!("{name}={value}"));
                 self.set(
                     "Environment",

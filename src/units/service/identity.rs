@@ -11,7 +11,9 @@ use crate::util::values::quantities::show_cpus;
 impl Writer<'_> {
     pub(super) fn add_identity(&mut self) {
         let identity = &self.plan.identity;
-        if let Some(user) = identity.user.as_ref().filter(|_| !self.omit_in_user_scope("user")) {
+        if let Some(user) = &identity.user
+            && !self.omit_in_user_scope("user")
+        {
             self.set(
                 "User",
                 escape::specifiers(user),
@@ -19,7 +21,9 @@ impl Writer<'_> {
                 "The user that the service runs as, with that user's groups.",
             );
         }
-        if let Some(group) = identity.group.as_ref().filter(|_| !self.omit_in_user_scope("group")) {
+        if let Some(group) = &identity.group
+            && !self.omit_in_user_scope("group")
+        {
             self.set(
                 "Group",
                 escape::specifiers(group),
@@ -36,8 +40,8 @@ impl Writer<'_> {
         if let Some(umask) = identity.umask {
             self.set("UMask", format!("{umask:04o}"), "umask", "The file mode creation mask.");
         }
-        if let Some(nice) =
-            identity.nice.filter(|nice| *nice >= 0 || !self.omit_in_user_scope("nice"))
+        if let Some(nice) = identity.nice
+            && (nice >= 0 || !self.omit_in_user_scope("nice"))
         {
             self.set("Nice", nice.to_string(), "nice", "Scheduling priority.");
         }
@@ -47,9 +51,8 @@ impl Writer<'_> {
         }
         self.add_scheduling();
 
-        let oom = identity.oom_score_adjust;
-        if let Some(oom) =
-            oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust"))
+        if let Some(oom) = identity.oom_score_adjust
+            && (oom >= 0 || !self.omit_in_user_scope("oom_score_adjust"))
         {
             self.set(
                 "OOMScoreAdjust",

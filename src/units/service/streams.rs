@@ -129,7 +129,9 @@ impl Writer<'_> {
                     self.set(directive, format!("append:{file}"), file_key, appended);
                 }
 
-                if let Some(user) = self.plan.identity.user.as_ref().filter(|_| is_own) {
+                if let Some(user) = &self.plan.identity.user
+                    && is_own
+                {
                     let text = format!(
                         "{} belongs to the service; if it exists, {user} must be allowed to write it",
                         file.display()
@@ -162,36 +164,7 @@ impl Writer<'_> {
 
     pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
-        if plan.console.is_some() {
-            let (stop, keys) = if plan.stop_input().is_some() {
-                (", and it gets the stop signal instead of `stop.input`", "both keys")
-            } else {
-                ("", "`console`")
-            };
-            self.add_deviation(
-                Deviation::NoConsole,
-                format!("`console` has no effect; the service has no terminal{stop}; a program that exits at the end of its input, such as an IOC shell, needs `stdin = \"open\"` in place of {keys}"),
-            );
-        }
-
-        match plan.stdin {
-            Stdin::Null => {
-                self.set("StandardInput", "null", "stdin", "Standard input is empty.");
-            }
-            Stdin::Open => {}
-            Stdin::Inherit => {
-                self.set(
-                    "StandardInput",
-                    "null",
-                    "stdin",
-                    "A unit has no standard input to inherit.",
-                );
-                self.add_deviation(
-                    Deviation::Inherit,
-                    "`stdin = \"inherit\"` has no effect; standard input is /dev/null",
-                );
-            }
-        }
+        self.add_standard_input();
 
         self.add_destination(&OUTPUT, &plan.output, &plan.log_file, plan.raw_output);
         if let Some(errors) = &plan.error_output {
@@ -244,7 +217,45 @@ impl Writer<'_> {
             "Makes journalctl WOODWARD_PATH=PATH work as it does under woodward.",
         );
 
-        match plan.log_rate_limit {
+        self.add_rate_limit();
+    }
+
+    fn add_standard_input(&mut self) {
+        let plan = self.plan;
+        if plan.console.is_some() {
+            let (stop, keys) = if plan.stop_input().is_some() {
+                (", and it gets the stop signal instead of `stop.input`", "both keys")
+            } else {
+                ("", "`console`")
+            };
+            self.add_deviation(
+                Deviation::NoConsole,
+                format!("`console` has no effect; the service has no terminal{stop}; a program that exits at the end of its input, such as an IOC shell, needs `stdin = \"open\"` in place of {keys}"),
+            );
+        }
+
+        match plan.stdin {
+            Stdin::Null => {
+                self.set("StandardInput", "null", "stdin", "Standard input is empty.");
+            }
+            Stdin::Open => {}
+            Stdin::Inherit => {
+                self.set(
+                    "StandardInput",
+                    "null",
+                    "stdin",
+                    "A unit has no standard input to inherit.",
+                );
+                self.add_deviation(
+                    Deviation::Inherit,
+                    "`stdin = \"inherit\"` has no effect; standard input is /dev/null",
+                );
+            }
+        }
+    }
+
+    fn add_rate_limit(&mut self) {
+        match self.plan.log_rate_limit {
             None => {
                 self.set(
                     "LogRateLimitIntervalSec",
@@ -262,7 +273,7 @@ impl Writer<'_> {
                     rule,
                 );
                 self.set("LogRateLimitBurst", rate.lines.to_string(), "log_rate_limit.lines", rule);
-                let text = match plan.output {
+                let text = match self.plan.output {
                     Output::File { .. } => {
                         "the rate limit does not apply to output that goes to a file"
                     }

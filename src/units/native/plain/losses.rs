@@ -219,11 +219,12 @@ pub(super) fn find(
             own.extend(
                 rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)),
             );
-            let stop = units
-                .get(&*node.unit)
-                .filter(|_| !spec.is_external())
-                .and_then(|unit| of_stop(unit));
-            own.extend(stop.map(|name| Loss::named(path, name)));
+            if !spec.is_external()
+                && let Some(unit) = units.get(&*node.unit)
+                && let Some(name) = of_stop(unit)
+            {
+                own.push(Loss::named(path, name));
+            }
 
             let remains =
                 |unit: &&Unit| unit.values(Section::Service, "RemainAfterExit").next().is_some();

@@ -34,8 +34,8 @@ use crate::tree::keys::Plain;
 use crate::tree::{ExportedKey, TreeKeys};
 use crate::units::service::{BLOCK_DEVICES, keeps_daemon};
 use crate::units::{
-    Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets,
-    template,
+    Deviates, Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse,
+    sockets, template,
 };
 
 /// The most earlier siblings that a unit names in a long list. Each of them is ordered after the
@@ -62,9 +62,7 @@ pub(crate) fn render(
     let mut target = Unit::new(format!("{}.target", root.stem), root.path.clone());
     let mut wanted = Vec::new();
     let mut rendering = Rendering::default();
-    let mut needs_wait_unit = false;
-    let mut needs_state_unit = false;
-    let mut needs_start_unit = false;
+    let mut needed = NeededHelpers::default();
     let mut creators = directories::Creators::default();
     let required: Vec<_> =
         (0..layout.nodes.len()).map(|at| checks::required(&layout, at)).collect();
@@ -103,7 +101,7 @@ pub(crate) fn render(
         let required = &required[at];
         if !node.is_job() && !required.is_empty() {
             checks::start_oneshots(&layout, required, &mut service);
-            needs_start_unit = true;
+            needed.start = true;
         }
 
         let conditions: Vec<_> = required
@@ -117,10 +115,10 @@ pub(crate) fn render(
                 });
 
         checks::add_lines(&layout, required, &described, options, &mut service);
-        needs_state_unit |= !required.is_empty() && checks::needs_bus(&described, options);
+        needed.state |= !required.is_empty() && checks::needs_bus(&described, options);
         if !required.is_empty() && start_limit(&layout, at).is_some() {
             checks::spare_start_limit(root, &mut service);
-            needs_wait_unit = true;
+            needed.wait = true;
         }
         template::fill(&mut service);
         let sockets = process::sockets(
@@ -140,51 +138,75 @@ pub(crate) fn render(
 
         rendering.units.push(service);
         rendering.units.extend(sockets.into_iter().chain(creator));
-        if let Some(schedule) = &described.schedule {
-            let mut timer = timer::unit(
-                node,
-                schedule,
-                target.name.clone(),
-                options,
-                &mut rendering.deviations,
-            );
-            let has_calendar = timer.values(Section::Timer, "OnCalendar").next().is_some();
-            timer.lines.retain(|line| {
-                line.key != "SourcePath" && (has_calendar || line.key != "Persistent")
-            });
-            rendering.units.push(timer);
-        }
+        let timer = job_timer(node, &described, &target.name, options, &mut rendering.deviations);
+        rendering.units.extend(timer);
     }
-    if needs_start_unit {
-        rendering.units.push(checks::start_unit(root, &target.name, options));
-    }
-    if needs_state_unit {
-        rendering.units.push(checks::state_unit(root, &target.name));
-    }
-    if needs_wait_unit {
-        rendering.units.push(checks::wait_unit(root, &target.name, options));
-    }
+    rendering.units.extend(helper_units(&needed, root, &target.name, options));
 
-    let is_system = options.scope == Scope::System;
-    set(
-        &mut target,
-        Section::Unit,
-        "Description",
-        escape::text(root.description.unwrap_or(&root.path)),
-    );
-    set(&mut target, Section::Unit, "Wants", wanted.join(" "));
-    set(
-        &mut target,
-        Section::Install,
-        "WantedBy",
-        if is_system { "multi-user.target" } else { "default.target" },
-    );
+    add_target_lines(&mut target, root, &wanted, options);
 
     rendering.units.insert(0, target);
     refuse(&rendering)?;
 
     let losses = losses::find(plan, &layout, &keys, &rendering, options);
     Ok((rendering, losses))
+}
+
+/// Which of the helper templates in [`checks`] the services refer to.
+#[derive(Default)]
+struct NeededHelpers {
+    start: bool,
+    state: bool,
+    wait: bool,
+}
+
+fn helper_units(
+    needed: &NeededHelpers,
+    root: &Node<'_>,
+    target: &str,
+    options: &Options,
+) -> Vec<Unit> {
+    let mut units = Vec::new();
+    if needed.start {
+        units.push(checks::start_unit(root, target, options));
+    }
+    if needed.state {
+        units.push(checks::state_unit(root, target));
+    }
+    if needed.wait {
+        units.push(checks::wait_unit(root, target, options));
+    }
+    units
+}
+
+/// Returns the timer of a service that is a scheduled job.
+fn job_timer(
+    node: &Node<'_>,
+    plan: &WorkerPlan,
+    target: &str,
+    options: &Options,
+    deviations: &mut Vec<Deviates>,
+) -> Option<Unit> {
+    let schedule = plan.schedule.as_ref()?;
+    let mut timer = timer::unit(node, schedule, target.to_owned(), options, deviations);
+    let has_calendar = timer.values(Section::Timer, "OnCalendar").next().is_some();
+    timer
+        .lines
+        .retain(|line| line.key != "SourcePath" && (has_calendar || line.key != "Persistent"));
+    Some(timer)
+}
+
+/// Adds the lines of the target that stands for the whole tree and starts the `wanted` units.
+fn add_target_lines(target: &mut Unit, root: &Node<'_>, wanted: &[String], options: &Options) {
+    let is_system = options.scope == Scope::System;
+    set(target, Section::Unit, "Description", escape::text(root.description.unwrap_or(&root.path)));
+    set(target, Section::Unit, "Wants", wanted.join(" "));
+    set(
+        target,
+        Section::Install,
+        "WantedBy",
+        if is_system { "multi-user.target" } else { "default.target" },
+    );
 }
 
 /// Fails if the units would be unsafe, or could not run a service at all.
@@ -261,8 +283,11 @@ fn is_service(layout: &Layout<'_>, at: NodeIndex) -> bool {
 
 /// Returns the services whose restart also restarts this node.
 fn leaders(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
+    if layout.nodes[at].is_job() {
+        return Vec::new();
+    }
     let mut found = Vec::new();
-    for step in steps(layout, at).filter(|_| !layout.nodes[at].is_job()) {
+    for step in steps(layout, at) {
         let group = layout.restarted_by(step);
         found.extend(
             followers::followed(layout, step).into_iter().filter(|other| !group.contains(other)),

@@ -49,7 +49,8 @@ pub(crate) fn format(unit: &Unit) -> String {
     let mut text = String::new();
     let mut section = None;
     for (_, line) in lines {
-        if section.replace(line.section) != Some(line.section) {
+        if section != Some(line.section) {
+            section = Some(line.section);
             text += &format!("\n[{}]\n", line.section);
         }
         if stops_main_process(line) {

@@ -68,9 +68,11 @@ fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Unit
     let mut found = Units::new();
     let mut left = Vec::from_iter(from);
     while let Some(next) = left.pop() {
-        left.extend(
-            relation.get(&next).into_iter().flatten().copied().filter(|to| found.insert(*to)),
-        );
+        for &to in relation.get(&next).into_iter().flatten() {
+            if found.insert(to) {
+                left.push(to);
+            }
+        }
     }
     found
 }
@@ -102,21 +104,25 @@ impl<'g> Activation<'g> {
                 graph.edges_from(at, &["Wants", "Requires", "BindsTo", "Upholds", "Requisite"]);
             let mut edges: Vec<_> =
                 written.filter_map(|edge| Some((Some(at), edge.key, edge.to?))).collect();
-            for key in INSTALL_KEYS.iter().filter(|_| is_own(at)) {
-                let names = unit
-                    .loaded
-                    .many("Install", key)
-                    .into_iter()
-                    .flat_map(|a| a.value.split_whitespace());
-                edges.extend(
-                    names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)),
-                );
+            if is_own(at) {
+                for key in INSTALL_KEYS {
+                    let names = unit
+                        .loaded
+                        .many("Install", key)
+                        .into_iter()
+                        .flat_map(|a| a.value.split_whitespace());
+                    edges.extend(
+                        names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)),
+                    );
+                }
             }
 
             for (from, key, to) in edges {
                 // A unit outside the import is assumed to start at boot.
                 let Some(from) = from.filter(|from| is_own(*from)) else {
-                    roots.extend(Some(to).filter(|to| is_own(*to) && key != "Requisite"));
+                    if is_own(to) && key != "Requisite" {
+                        roots.insert(to);
+                    }
                     continue;
                 };
                 if key != "Requisite" {
@@ -363,8 +369,10 @@ impl<'g> Activation<'g> {
                 continue;
             }
             let command = list(self.ignoring_failure(service));
-            for line in service.lines.iter_mut().filter(|(key, _)| key == "command") {
-                line.1.clone_from(&command);
+            for (key, value) in &mut service.lines {
+                if key == "command" {
+                    value.clone_from(&command);
+                }
             }
             let text = "no service requires this one-shot, so its failure is only logged, and the services after it start";
             service.ledger.notes.push(text.to_owned());

@@ -138,8 +138,12 @@ pub fn import(
     }
 
     let mut words = line.argv.iter();
-    let called = words.next().filter(|_| line.prefix.contains('@'));
-    let called = called.map(|word| host.fill(loaded, &word.text)).transpose()?;
+    // The first word repeats the program, unless `@` makes it the name under which the program
+    // runs.
+    let called = match words.next() {
+        Some(word) if line.prefix.contains('@') => Some(host.fill(loaded, &word.text)?),
+        _ => None,
+    };
 
     let mut written = vec![program.clone()];
     let mut filled = Some(vec![program]);
@@ -158,7 +162,9 @@ pub fn import(
     }
 
     let mut options = variables.exec_options();
-    options.extend(called.into_iter().flat_map(|name| ["--name".to_owned(), name]));
+    if let Some(name) = called {
+        options.extend(["--name".to_owned(), name]);
+    }
     let argv = match filled {
         Some(filled) if options.is_empty() => filled,
         _ => {
@@ -178,8 +184,10 @@ pub fn import(
 
 /// Returns the signal if the command is some form of `kill -SIGNAL $MAINPID`.
 pub fn kill_signal(argv: &[String]) -> Option<String> {
-    let script = argv.last().filter(|_| argv.len() == 3 && argv[1] == "-c");
-    let text = script.map_or_else(|| argv.join(" "), |script| script.replace("$$", "$"));
+    let text = match argv {
+        [_, flag, script] if flag == "-c" => script.replace("$$", "$"),
+        _ => argv.join(" "),
+    };
     let words: Vec<&str> = text.split_whitespace().filter(|word| *word != "exec").collect();
     let program = words.first()?;
     let pid = words.last()?;
@@ -210,7 +218,10 @@ pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>
 /// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated
 /// units. Returns the first command and the restart command.
 pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
-    let script = argv.get(2).filter(|_| argv[0] == "/bin/sh" && argv[1] == "-c")?;
+    let [shell, flag, script, ..] = argv else { return None };
+    if shell != "/bin/sh" || flag != "-c" {
+        return None;
+    }
     let (_, both) = script.strip_prefix("[ -e ")?.split_once(" ] && exec ")?;
     let (again, rest) = shell_words(both)?;
     let (first, _) = shell_words(rest.strip_prefix(" exec ")?)?;
@@ -220,14 +231,19 @@ pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<Str
 /// Removes the shell with which the units of earlier releases set variables. `Environment=` has
 /// them too.
 pub fn strip_variables(argv: &[String]) -> Vec<String> {
-    let script = argv.get(2).filter(|_| argv.len() == 3 && argv[0] == "/bin/sh" && argv[1] == "-c");
-    let parsed = script.and_then(|script| shell_words(script.strip_prefix("exec ")?));
-    let words = parsed
-        .filter(|(_, rest)| rest.is_empty())
-        .map(|(words, _)| (words.len(), without_variables(words)));
-    words
-        .filter(|(length, command)| command.len() < *length)
-        .map_or_else(|| argv.to_vec(), |(_, command)| command)
+    if let [shell, flag, script] = argv
+        && shell == "/bin/sh"
+        && flag == "-c"
+        && let Some(statement) = script.strip_prefix("exec ")
+        && let Some((words, "")) = shell_words(statement)
+    {
+        let length = words.len();
+        let command = without_variables(words);
+        if command.len() < length {
+            return command;
+        }
+    }
+    argv.to_vec()
 }
 
 /// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that
@@ -296,11 +312,10 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
-        let Some(option) =
-            word.strip_prefix("--").filter(|_| word != crate::units::readiness::EXTERNAL)
-        else {
+        let Some(option) = word.strip_prefix("--") else { continue };
+        if word == crate::units::readiness::EXTERNAL {
             continue;
-        };
+        }
         if option.ends_with("insecure-skip-verify") && !option.contains('=') {
             let table = if option.starts_with("health-") { "health" } else { "ready" };
             keys.push((format!("{table}.insecure_skip_verify"), "true".to_owned()));
@@ -372,7 +387,8 @@ fn is_word(text: &str) -> bool {
 /// Returns the directories that a generated hook creates, or `None` for any other command.
 pub fn created_directories(command: &ImportedCommand) -> Option<Vec<String>> {
     if let [_, units, directories, words @ ..] = &command.argv[..]
-        && (&**units, &**directories) == ("units", "directories")
+        && units == "units"
+        && directories == "directories"
     {
         return Some(words.iter().skip_while(|word| word.starts_with("--")).cloned().collect());
     }

@@ -41,16 +41,16 @@ pub fn import(
     members: &[usize],
     imported: &mut Imported,
 ) -> Option<(Node, Vec<usize>)> {
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    let mut by_path: BTreeMap<String, usize> = BTreeMap::new();
     for at in members {
         let Some(path) = path(graph, *at) else { continue };
         let shorter = |other: &usize| graph.name(*at).len() < graph.name(*other).len();
-        if places.get(&path).is_none_or(shorter) {
-            places.insert(path, *at);
+        if by_path.get(&path).is_none_or(shorter) {
+            by_path.insert(path, *at);
         }
     }
     let (anchors, workers): (BTreeMap<String, usize>, BTreeMap<String, usize>) =
-        places.into_iter().partition(|(_, at)| is_anchor(graph, *at));
+        by_path.into_iter().partition(|(_, at)| is_anchor(graph, *at));
     let workers: Vec<(String, usize)> = workers.into_iter().collect();
     let root = anchors.keys().find(|path| !path.contains('/'))?.clone();
     let tree = Tree { graph, members, anchors, workers };
@@ -76,21 +76,7 @@ impl Tree<'_> {
         let id = ChildPath::new(path).id();
         let mut node = Node { id: id.to_owned(), ..Node::default() };
 
-        let parent = |child: &str| child.rsplit_once('/').map(|(parent, _)| parent.to_owned());
-        let mut children: Vec<(String, usize)> = self
-            .anchors
-            .iter()
-            .map(|(path, at)| (path.clone(), *at))
-            .chain(self.workers.iter().cloned())
-            .filter(|(child, _)| parent(child).as_deref() == Some(path))
-            .collect();
-        // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go
-        // last.
-        let wanted: Vec<usize> =
-            graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
-        children.stable_sort_by_key(|(path, at)| {
-            (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
-        });
+        let children = self.children(path, at);
         let members: Vec<usize> = children.iter().map(|(_, at)| *at).collect();
 
         let description = graph.units[at].loaded.text("Unit", "Description", "");
@@ -110,12 +96,12 @@ impl Tree<'_> {
             .iter()
             .map(|child| (*child, self.optional_elders(*child, at, &members)))
             .collect_map();
-        let listed = is_listed(&services, &after)
+        let has_listed_order = is_listed(&services, &after)
             && !members.iter().any(|at| has_needs(at) || follows(at) || !optional[at].is_empty());
 
         let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
-        node.set("order", if listed { "\"listed\"" } else { "\"dependencies\"" });
+        node.set("order", if has_listed_order { "\"listed\"" } else { "\"dependencies\"" });
         if let Some((intensity, period)) = self.intensity_and_period(at) {
             node.set("intensity", intensity.to_string());
             node.set("period", string(&show(Duration::from_secs(period))));
@@ -137,7 +123,7 @@ impl Tree<'_> {
             } else {
                 self.worker(child, *child_at, imported)
             };
-            if !listed {
+            if !has_listed_order {
                 for (path, other) in &children {
                     let id = ChildPath::new(path).id().to_owned();
                     if optional[child_at].contains(other) {
@@ -175,6 +161,26 @@ impl Tree<'_> {
         node
     }
 
+    /// Returns the path and the unit of each child of a supervisor, in start order.
+    fn children(&self, path: &str, at: usize) -> Vec<(String, usize)> {
+        let parent = |child: &str| child.rsplit_once('/').map(|(parent, _)| parent.to_owned());
+        let mut children: Vec<(String, usize)> = self
+            .anchors
+            .iter()
+            .map(|(path, at)| (path.clone(), *at))
+            .chain(self.workers.iter().cloned())
+            .filter(|(child, _)| parent(child).as_deref() == Some(path))
+            .collect();
+        // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go
+        // last.
+        let wanted: Vec<usize> =
+            self.graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
+        children.stable_sort_by_key(|(path, at)| {
+            (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
+        });
+        children
+    }
+
     /// Returns the siblings that a child is ordered after without needing them.
     fn optional_elders(
         &self,
@@ -204,21 +210,21 @@ impl Tree<'_> {
     /// Sets the keys that control how the supervisor itself is restarted.
     fn set_restart_keys(&self, path: &str, at: usize, node: &mut Node) {
         let service = self.graph.units[at].service.as_ref();
-        let child = path.contains('/');
+        let is_child = path.contains('/');
         let parks =
             self.graph.units[at].loaded.last("Service", "RestartPreventExitStatus").is_some();
-        if child && parks {
+        if is_child && parks {
             node.set("exhausted", "\"park\"");
         }
         if let Some(after) = self.retry_after(at) {
             node.set("retry_after", after);
         }
-        if child {
+        if is_child {
             node.set("backoff", self.backoff(at).unwrap_or_else(|| "false".to_owned()));
         }
         match service.map(|service| &*service.restart) {
-            Some("on-failure") if child => node.set("restart", "\"transient\""),
-            Some("no") if child => node.set("restart", "\"temporary\""),
+            Some("on-failure") if is_child => node.set("restart", "\"transient\""),
+            Some("no") if is_child => node.set("restart", "\"temporary\""),
             _ => {}
         }
     }
@@ -297,7 +303,9 @@ impl Tree<'_> {
         {
             pairs.push(("exhausted", "\"escalate\"".to_owned()));
         }
-        pairs.extend(self.retry_after(at).map(|after| ("retry_after", after)));
+        if let Some(after) = self.retry_after(at) {
+            pairs.push(("retry_after", after));
+        }
         Some(table(pairs))
     }
 
@@ -354,7 +362,7 @@ impl Tree<'_> {
                 .filter(|to| members.contains(to))
                 .collect()
         };
-        let lasting: BTreeSet<usize> =
+        let restartable: BTreeSet<usize> =
             members.iter().copied().filter(|at| !temporary(*at)).collect();
         let parts: Vec<(usize, BTreeSet<usize>)> =
             members.iter().map(|at| (*at, part(*at))).collect();
@@ -362,7 +370,7 @@ impl Tree<'_> {
             return "one_for_one";
         }
         let others = |at: usize| {
-            lasting.iter().copied().filter(|other| *other != at).collect::<BTreeSet<_>>()
+            restartable.iter().copied().filter(|other| *other != at).collect::<BTreeSet<_>>()
         };
         if parts.iter().all(|(at, part)| *part == others(*at)) {
             "one_for_all"

@@ -63,7 +63,7 @@ impl Strategy {
 
 /// Returns the effects of a unit's crash under systemd.
 pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
-    let mut fates = Fates::default();
+    let mut effects = Fates::default();
     let service = graph.units[at].service.as_ref();
     let restarts = service.is_some_and(|service| service.restarts());
     let direct = service.is_some_and(|service| service.direct);
@@ -72,10 +72,10 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     let mut restarted = Vec::new();
     let mut lost = Vec::new();
     if restarts {
-        fates.restarted.insert(at);
+        effects.restarted.insert(at);
     }
     if restarts && direct {
-        return fates;
+        return effects;
     }
 
     for edge in
@@ -92,19 +92,19 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     }
 
     while let Some(next) = lost.pop() {
-        if next != at && fates.lost.insert(next) {
+        if next != at && effects.lost.insert(next) {
             let following = ["Requires", "Requisite", "PartOf", "BindsTo", "StopPropagatedFrom"];
             lost.extend(graph.naming(next, &following).map(|edge| edge.from));
         }
     }
 
     while let Some(next) = restarted.pop() {
-        if !fates.lost.contains(&next) && fates.restarted.insert(next) {
+        if !effects.lost.contains(&next) && effects.restarted.insert(next) {
             let following = ["Requires", "Requisite", "PartOf", "BindsTo"];
             restarted.extend(graph.naming(next, &following).map(|edge| edge.from));
         }
     }
-    fates
+    effects
 }
 
 /// Returns, for each member, the members that it starts after. Ordering through targets counts too.
@@ -150,13 +150,15 @@ pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> 
 /// Partitions the members into groups whose crashes restart or stop one another, in start order.
 pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     let after = after(graph, members);
-    let fates: BTreeMap<usize, Fates> =
+    let effects: BTreeMap<usize, Fates> =
         members.iter().map(|at| (*at, crash(graph, *at))).collect_map();
-    let mut of: BTreeMap<usize, usize> = members.iter().map(|at| (*at, *at)).collect_map();
-    for (at, fate) in &fates {
-        for other in fate.restarted.iter().chain(&fate.lost) {
-            if let (Some(from), Some(to)) = (of.get(other).copied(), of.get(at).copied()) {
-                for group in of.values_mut().filter(|group| **group == from) {
+    let mut group_of: BTreeMap<usize, usize> = members.iter().map(|at| (*at, *at)).collect_map();
+    for (at, crash) in &effects {
+        for other in crash.restarted.iter().chain(&crash.lost) {
+            if let (Some(from), Some(to)) =
+                (group_of.get(other).copied(), group_of.get(at).copied())
+            {
+                for group in group_of.values_mut().filter(|group| **group == from) {
                     *group = to;
                 }
             }
@@ -165,27 +167,27 @@ pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     let mut found: Vec<Vec<usize>> = Vec::new();
     let mut places: BTreeMap<usize, usize> = BTreeMap::new();
     for at in in_order(members, &after) {
-        let place = *places.entry(of[&at]).or_insert(found.len());
+        let place = *places.entry(group_of[&at]).or_insert(found.len());
         if place == found.len() {
             found.push(Vec::new());
         }
         found[place].push(at);
     }
-    found.into_iter().map(|members| with_closest_strategy(members, &fates, &after)).collect()
+    found.into_iter().map(|members| with_closest_strategy(members, &effects, &after)).collect()
 }
 
 fn with_closest_strategy(
     members: Vec<usize>,
-    fates: &BTreeMap<usize, Fates>,
+    effects: &BTreeMap<usize, Fates>,
     after: &BTreeMap<usize, BTreeSet<usize>>,
 ) -> Group {
     let all: BTreeSet<usize> = members.iter().copied().collect();
     let restarting: Vec<usize> =
-        members.iter().copied().filter(|at| fates[at].restarted.contains(at)).collect();
+        members.iter().copied().filter(|at| effects[at].restarted.contains(at)).collect();
     let matches = |strategy: Strategy| {
         let agree = |at: &&usize| {
-            let here: BTreeSet<usize> = fates[at].restarted.intersection(&all).copied().collect();
-            let lost = fates[at].lost.intersection(&all).count();
+            let here: BTreeSet<usize> = effects[at].restarted.intersection(&all).copied().collect();
+            let lost = effects[at].lost.intersection(&all).count();
             here == dragged(strategy, **at, &members, after) && lost == 0
         };
         restarting.iter().filter(agree).count()
@@ -196,7 +198,7 @@ fn with_closest_strategy(
         .max_by_key(|strategy| matches(*strategy))
         .unwrap_or(Strategy::OneForOne);
     let best = if members.len() == 1 { Strategy::OneForOne } else { best };
-    let loses = members.iter().any(|at| !fates[at].lost.is_disjoint(&all));
+    let loses = members.iter().any(|at| !effects[at].lost.is_disjoint(&all));
     let exact = matches(best) == restarting.len() && !loses;
     Group { members, strategy: best, exact }
 }

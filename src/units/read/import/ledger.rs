@@ -115,7 +115,9 @@ impl<'u> KeyLedger<'u> {
     /// line is reported.
     #[must_use]
     pub fn accepts(&mut self, line: &Assignment, key: &str, value: &str) -> bool {
-        super::accepted::check(&[(key, value)]).map_err(|why| self.leave(line, why)).is_ok()
+        let Err(why) = super::accepted::check(&[(key, value)]) else { return true };
+        self.leave(line, why);
+        false
     }
 
     /// Reports every effective line that was not consumed, with the reason that `why` gives, and
@@ -134,7 +136,9 @@ impl<'u> KeyLedger<'u> {
             if a.value.is_empty() || !keys::adds_up(&a.section, &a.key) {
                 lines.clear();
             }
-            lines.extend((!a.value.is_empty()).then_some(a));
+            if !a.value.is_empty() {
+                lines.push(a);
+            }
         }
 
         let mut lines: Vec<&Assignment> = effective.into_values().flatten().collect();
@@ -150,7 +154,8 @@ impl<'u> KeyLedger<'u> {
         {
             let text = excerpt.map(|(text, _)| text).unwrap_or_default();
             let (key, value) = text.split_once('=').unwrap_or((&text, ""));
-            let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
+            let key = key.trim().to_owned();
+            let value = value.trim().to_owned();
             self.left.push(Left { unit: unit.name.full.clone(), key, value, place, why: message });
         }
 

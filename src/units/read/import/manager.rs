@@ -73,9 +73,9 @@ impl Manager {
         variables.extend(graph.host.locale.iter().cloned());
         if self.is_user {
             for (name, specifier) in USER_VARIABLES {
-                variables.extend(
-                    graph.host.specifiers.get(&specifier).map(|it| (name.to_owned(), it.clone())),
-                );
+                if let Some(value) = graph.host.specifiers.get(&specifier) {
+                    variables.push((name.to_owned(), value.clone()));
+                }
             }
         }
 

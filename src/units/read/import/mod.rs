@@ -161,11 +161,13 @@ pub(crate) fn import_from(
     let mut imported = Imported { left, ..Imported::default() };
     imported.left.extend(timer::without_service(graph, &members));
     let mut comments: Vec<String> = imported.left.iter().map(Left::comment).collect();
-    let own = members.iter().all(|at| generated::path(graph, *at).is_some());
-    let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
-    let (mut root, converted) = root.unwrap_or_else(|| {
-        (import_foreign_units(graph, manager, &members, &mut imported), members.clone())
-    });
+    let are_generated = members.iter().all(|at| generated::path(graph, *at).is_some());
+    let (mut root, converted) =
+        if are_generated && let Some(tree) = generated::import(graph, &members, &mut imported) {
+            tree
+        } else {
+            (import_foreign_units(graph, manager, &members, &mut imported), members.clone())
+        };
     let of_services = imported.left.len();
     comments.extend(relations::account_for_other_units(graph, &members, &converted, &mut imported));
     comments.extend(imported.left[of_services..].iter().map(Left::comment));
@@ -226,14 +228,15 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
             let pulled =
                 graph.edges_from(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]);
             let mut pulled: Vec<usize> = pulled.filter_map(|edge| edge.to).collect();
-            pulled.extend((0..graph.units.len()).filter(|other| {
-                let wanted = graph.units[*other].loaded.assignments.iter();
-                graph.units[*other].asked
-                    && wanted.into_iter().any(|a| {
-                        a.section == "Install"
-                            && a.value.split_whitespace().any(|w| w == graph.name(at))
-                    })
-            }));
+            let names_this_unit = |a: &Assignment| {
+                a.section == "Install"
+                    && a.value.split_whitespace().any(|word| word == graph.name(at))
+            };
+            for (other, unit) in graph.units.iter().enumerate() {
+                if unit.asked && unit.loaded.assignments.iter().any(names_this_unit) {
+                    pulled.push(other);
+                }
+            }
             pulled.reverse();
             left.extend(pulled);
         }
@@ -265,33 +268,10 @@ fn import_foreign_units(
     let notes = manager.set_defaults(graph, &mut root);
     imported.remarks.extend(notes.into_iter().map(|text| ("systemd".to_owned(), text)));
 
-    let alone: Vec<String> = groups
-        .iter()
-        .filter(|g| g.members.len() == 1)
-        .map(|g| graph.name(g.members[0]).to_owned())
-        .collect();
-    if !alone.is_empty() {
-        let text = "a crash of one service restarts no other service".to_owned();
-        imported.found.push(Found {
-            units: alone,
-            strategy: "one_for_one".to_owned(),
-            exact: true,
-            text,
-        });
-    }
+    report_ungrouped(graph, &groups, imported);
 
     // Units outside a group depend on the group's supervisor instead of its members.
-    let mut outside: BTreeMap<usize, String> = names.clone();
-    let mut used: BTreeSet<String> = names.values().cloned().collect();
-    for group in groups.iter().filter(|group| group.members.len() > 1) {
-        let mut name = format!("{}-group", names[&group.members[0]]);
-        while !used.insert(name.clone()) {
-            name.push('_');
-        }
-        for at in &group.members {
-            outside.insert(*at, name.clone());
-        }
-    }
+    let outside = ids_below_root(&names, &groups);
 
     let follows: BTreeSet<usize> = members
         .iter()
@@ -368,6 +348,41 @@ fn import_foreign_units(
     root
 }
 
+/// Reports the services whose crash restarts no other service.
+fn report_ungrouped(graph: &UnitGraph, groups: &[Group], imported: &mut Imported) {
+    let alone: Vec<String> = groups
+        .iter()
+        .filter(|g| g.members.len() == 1)
+        .map(|g| graph.name(g.members[0]).to_owned())
+        .collect();
+    if !alone.is_empty() {
+        let text = "a crash of one service restarts no other service".to_owned();
+        imported.found.push(Found {
+            units: alone,
+            strategy: "one_for_one".to_owned(),
+            exact: true,
+            text,
+        });
+    }
+}
+
+/// Maps each service to the child of the root that contains it: its group's supervisor, or the
+/// service itself.
+fn ids_below_root(names: &BTreeMap<usize, String>, groups: &[Group]) -> BTreeMap<usize, String> {
+    let mut outside = names.clone();
+    let mut used: BTreeSet<String> = names.values().cloned().collect();
+    for group in groups.iter().filter(|group| group.members.len() > 1) {
+        let mut name = format!("{}-group", names[&group.members[0]]);
+        while !used.insert(name.clone()) {
+            name.push('_');
+        }
+        for at in &group.members {
+            outside.insert(*at, name.clone());
+        }
+    }
+    outside
+}
+
 /// Describes how a group restarts, and also adds the description to the report.
 fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String {
     let name = |at: &usize| graph.name(*at).to_owned();
@@ -375,7 +390,7 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
 
     let mut crashes = Vec::new();
     for at in &group.members {
-        let fates = group::crash(graph, *at);
+        let effects = group::crash(graph, *at);
         let here = |set: &BTreeSet<usize>| {
             let names: Vec<String> =
                 group.members.iter().filter(|m| set.contains(m)).map(name).collect();
@@ -383,17 +398,17 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
         };
 
         let wanted = group::dragged(group.strategy, *at, &group.members, &after);
-        let agrees = fates.restarted == wanted && fates.lost.is_empty();
-        if fates.restarted.contains(at) && !agrees {
-            let lost = if fates.lost.is_empty() {
+        let agrees = effects.restarted == wanted && effects.lost.is_empty();
+        if effects.restarted.contains(at) && !agrees {
+            let lost = if effects.lost.is_empty() {
                 String::new()
             } else {
-                format!(", permanently stops {}", here(&fates.lost))
+                format!(", permanently stops {}", here(&effects.lost))
             };
             crashes.push(format!(
                 "under systemd a crash of {} restarts {}{lost}; in the tree it restarts {}",
                 name(at),
-                here(&fates.restarted),
+                here(&effects.restarted),
                 here(&wanted)
             ));
         }

@@ -65,7 +65,10 @@ pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
 /// Returns the service of a socket unit, if the socket was requested or the service names it.
 pub fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
     let loaded = &graph.units[socket].loaded;
-    let stem = loaded.name.full.strip_suffix(".socket").filter(|_| !loaded.masked)?;
+    if loaded.masked {
+        return None;
+    }
+    let stem = loaded.name.full.strip_suffix(".socket")?;
     let service = graph.find(&loaded.text("Socket", "Service", &format!("{stem}.service")))?;
     let own = &graph.units[service].loaded;
     let is_named = graph
@@ -119,39 +122,43 @@ fn convert_socket_unit(
 
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
     let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<NonZeroU16>().ok());
-    common.extend(backlog.map(|backlog| ("backlog", backlog.to_string())));
+    if let Some(backlog) = backlog {
+        common.push(("backlog", backlog.to_string()));
+    }
 
     let mut file: Listen = Vec::new();
-    for (theirs, ours) in FILE_KEYS {
-        let Some(line) = ledger.take("Socket", theirs) else { continue };
+    for (unit_key, tree_key) in FILE_KEYS {
+        let Some(line) = ledger.take("Socket", unit_key) else { continue };
         match graph.host.fill(loaded, &line.value) {
-            Ok(value) => file.push((*ours, string(&value))),
+            Ok(value) => file.push((*tree_key, string(&value))),
             Err(why) => ledger.leave(line, why),
         }
     }
 
     // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {
-        let (_, ours) =
+        let (_, tree_key) =
             ADDRESS_KEYS.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
-        Some((a, *ours))
+        Some((a, *tree_key))
     });
     let addresses: Vec<_> = addresses.collect();
     let from = addresses.iter().rposition(|(a, _)| a.value.is_empty()).map_or(0, |at| at + 1);
 
-    for (assignment, ours) in &addresses[from..] {
+    for (assignment, tree_key) in &addresses[from..] {
         let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
             ledger.leave(assignment, "a specifier's value is known only on the target host");
             continue;
         };
-        match address(&value, ours) {
+        match address(&value, tree_key) {
             Some((key, address)) => {
                 let mut pairs = common.clone();
                 if key == "datagram" {
                     pairs.retain(|(key, _)| *key != "backlog");
                 }
                 pairs.push((key, string(&address)));
-                pairs.extend(file.iter().filter(|_| key == "unix").cloned());
+                if key == "unix" {
+                    pairs.extend(file.iter().cloned());
+                }
                 if ledger.accepts(assignment, "listen", &format!("[{}]", table(pairs.clone()))) {
                     listen.push(pairs);
                 }
@@ -172,12 +179,12 @@ fn convert_socket_unit(
 }
 
 /// Converts an address to its tree key and value, or returns `None` if trees do not support it.
-fn address(value: &str, ours: &'static str) -> Option<(&'static str, String)> {
-    match ours {
+fn address(value: &str, tree_key: &'static str) -> Option<(&'static str, String)> {
+    match tree_key {
         "" => None,
         "stream" if value.starts_with('/') => Some(("unix", value.to_owned())),
-        _ if value.parse::<u16>().is_ok() => Some((ours, format!("*:{value}"))),
-        _ => crate::plan::Address::parse(value).ok().map(|_| (ours, value.to_owned())),
+        _ if value.parse::<u16>().is_ok() => Some((tree_key, format!("*:{value}"))),
+        _ => crate::plan::Address::parse(value).ok().map(|_| (tree_key, value.to_owned())),
     }
 }
 

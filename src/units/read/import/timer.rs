@@ -60,7 +60,10 @@ pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
         _ => return None,
     };
     let stem = loaded.name.full.trim_end_matches(&loaded.name.kind);
-    graph.find(&loaded.text(section, "Unit", &format!("{stem}service"))).filter(|_| !loaded.masked)
+    if loaded.masked {
+        return None;
+    }
+    graph.find(&loaded.text(section, "Unit", &format!("{stem}service")))
 }
 
 /// Returns whether the service at `at` becomes a scheduled job.
@@ -101,7 +104,7 @@ impl Timers {
         let mut intervals = Vec::new();
         let mut delays = Vec::new();
         let mut pairs: Vec<(&str, String)> = Vec::new();
-        let mut overlap = Some("wait");
+        let mut skips_overlap = false;
 
         for trigger in
             (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at))
@@ -127,14 +130,12 @@ impl Timers {
                         Ok(calendar) if calendar.next(0).is_some() => {
                             calendars.push(a.value.clone())
                         }
-                        unusable => {
-                            ledger.leave(
-                                a,
-                                unusable.map_or_else(
-                                    |why| why.to_string(),
-                                    |_| "it matches no date".to_owned(),
-                                ),
-                            );
+                        Ok(_) => {
+                            ledger.leave(a, "it matches no date");
+                            timers.has_lost_trigger = true;
+                        }
+                        Err(why) => {
+                            ledger.leave(a, why.to_string());
                             timers.has_lost_trigger = true;
                         }
                     },
@@ -150,9 +151,11 @@ impl Timers {
             }
             for key in ["RandomizedDelaySec", "RandomizedOffsetSec"] {
                 let span = ledger.parse("Timer", key, tree_duration);
-                pairs.extend(
-                    span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))),
-                );
+                if let Some(span) = span
+                    && !span.is_zero()
+                {
+                    pairs.push(("spread", string(&show(span))));
+                }
                 if span.is_some() && !is_generated {
                     ledger.comments.push(format!(
                         "{key}= was converted to `spread`, a delay that is fixed for each host"
@@ -160,41 +163,10 @@ impl Timers {
                 }
             }
             if ledger.parse("Timer", "DeferReactivation", values::boolean) == Some(true) {
-                overlap = None;
+                skips_overlap = true;
             }
 
-            for key in ["WakeSystem", "OnClockChange", "OnTimezoneChange"] {
-                let _ =
-                    ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
-            }
-            for key in ["AccuracySec", "FixedRandomDelay", "RemainAfterElapse"] {
-                if is_generated {
-                    ledger.take_derived("Timer", key)
-                } else {
-                    ledger.ignore("Timer", key, "a `schedule` does not need this setting")
-                }
-            }
-            if is_generated {
-                for key in &["Description", "SourcePath"] {
-                    ledger.take_derived("Unit", key);
-                }
-            } else {
-                ledger.ignore_descriptions();
-            }
-
-            // `started_by` has read the name of the service.
-            let is_path = loaded.name.kind == "path";
-            let _ = ledger.take(if is_path { "Path" } else { "Timer" }, "Unit");
-            timers.has_lost_trigger |= is_path;
-
-            relations::account(graph, trigger, members, &mut ledger);
-            ledger.close(|line| match &*line.section {
-                "Path" => "trees cannot start a service when a file changes",
-                _ => no_equivalent(line),
-            });
-            timers.left.append(&mut ledger.left);
-            timers.notes.append(&mut ledger.notes);
-            timers.comments.append(&mut ledger.comments);
+            timers.report_other_keys(graph, trigger, members, ledger);
         }
 
         // systemd runs such a job after every boot, so a host that is off at each due time must not
@@ -207,9 +179,54 @@ impl Timers {
         let times = timers.choose_times(&calendars, intervals, delays);
         pairs.stable_sort();
         pairs.dedup_by_key(|(key, _)| *key);
-        pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
+        if !skips_overlap {
+            pairs.push(("overlap", string("wait")));
+        }
         timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));
         timers
+    }
+
+    /// Consumes the keys of a timer or path unit that add nothing to `schedule`, and takes over
+    /// what is reported about that unit.
+    fn report_other_keys(
+        &mut self,
+        graph: &UnitGraph,
+        trigger: usize,
+        members: &[usize],
+        mut ledger: KeyLedger<'_>,
+    ) {
+        let is_generated = super::generated::path(graph, trigger).is_some();
+        for key in ["WakeSystem", "OnClockChange", "OnTimezoneChange"] {
+            let _ = ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
+        }
+        for key in ["AccuracySec", "FixedRandomDelay", "RemainAfterElapse"] {
+            if is_generated {
+                ledger.take_derived("Timer", key)
+            } else {
+                ledger.ignore("Timer", key, "a `schedule` does not need this setting")
+            }
+        }
+        if is_generated {
+            for key in ["Description", "SourcePath"] {
+                ledger.take_derived("Unit", key);
+            }
+        } else {
+            ledger.ignore_descriptions();
+        }
+
+        // `started_by` has read the name of the service.
+        let is_path = graph.units[trigger].loaded.name.kind == "path";
+        let _ = ledger.take(if is_path { "Path" } else { "Timer" }, "Unit");
+        self.has_lost_trigger |= is_path;
+
+        relations::account(graph, trigger, members, &mut ledger);
+        ledger.close(|line| match &*line.section {
+            "Path" => "trees cannot start a service when a file changes",
+            _ => no_equivalent(line),
+        });
+        self.left.append(&mut ledger.left);
+        self.notes.append(&mut ledger.notes);
+        self.comments.append(&mut ledger.comments);
     }
 
     /// Returns the key of `schedule` that has the due times, with its value, and reports the
@@ -283,10 +300,10 @@ impl Timers {
 
         let loaded = &graph.units[at].loaded;
         let restart = loaded.last("Service", "Restart").filter(|a| a.value != "no");
-        let lasting = loaded
+        let remains = loaded
             .last("Service", "RemainAfterExit")
             .filter(|a| values::boolean(&a.value) == Some(true));
-        for a in restart.into_iter().chain(lasting).chain(loaded.last("Service", "WatchdogSec")) {
+        for a in restart.into_iter().chain(remains).chain(loaded.last("Service", "WatchdogSec")) {
             self.left.push(Left::new(
                 graph.name(at),
                 a,

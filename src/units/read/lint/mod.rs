@@ -121,9 +121,9 @@ impl<'s> Findings<'s> {
 
     /// Adds a finding. The pitfall's remedy becomes the hint if the diagnostic has none.
     fn report(&mut self, pitfall: &'static Pitfall, at: usize, mut diagnostic: Diagnostic) {
-        diagnostic.hint = diagnostic
-            .hint
-            .or_else(|| Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()));
+        if diagnostic.hint.is_none() && !pitfall.remedy.is_empty() {
+            diagnostic.hint = Some(pitfall.remedy.to_owned());
+        }
         let unit = self.graph.name(at).to_owned();
         self.found.push(Finding { pitfall, unit, said: diagnostic });
     }
@@ -176,6 +176,9 @@ impl fmt::Display for Finding {
         f.write_str(&plain.to_string().replacen("warning:", &format!("{level}:"), 1))?;
         let gutter =
             self.said.place.as_ref().map_or(2, |place| place.line.to_string().len().max(2));
-        self.said.hint.as_ref().map_or(Ok(()), |hint| write!(f, "\n{:gutter$} = hint: {hint}", ""))
+        if let Some(hint) = &self.said.hint {
+            write!(f, "\n{:gutter$} = hint: {hint}", "")?;
+        }
+        Ok(())
     }
 }

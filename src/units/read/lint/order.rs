@@ -90,7 +90,11 @@ fn check_network_online(findings: &mut Findings<'_>, at: usize) {
             if pulled.name == ONLINE {
                 return;
             }
-            left.extend(pulled.to.filter(|to| seen.insert(*to)));
+            if let Some(to) = pulled.to
+                && seen.insert(to)
+            {
+                left.push(to);
+            }
         }
     }
     let message = format!(
@@ -104,10 +108,10 @@ fn check_missing_order(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     for edge in graph.edges_from(at, &["Requires", "Requisite", "BindsTo", "Wants"]) {
         let Some(to) = edge.to.filter(|to| *to != at) else { continue };
-        let both = graph.units[at].service.is_some() && graph.units[to].service.is_some();
+        let are_services = graph.units[at].service.is_some() && graph.units[to].service.is_some();
         // Check this last, because a target may have thousands of dependencies.
         let conflicts = || graph.edges_from(at, &["Conflicts"]).any(|other| other.to == Some(to));
-        if !both
+        if !are_services
             || edge.at.is_none()
             || graph.is_after(at, to)
             || graph.is_after(to, at)
@@ -115,7 +119,8 @@ fn check_missing_order(findings: &mut Findings<'_>, at: usize) {
         {
             continue;
         }
-        let (own, other) = (graph.name(at), graph.name(to));
+        let own = graph.name(at);
+        let other = graph.name(to);
         if edge.key == "Wants" {
             findings.report(
                 &WANTS_UNORDERED,
@@ -214,13 +219,15 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
 
             // Only a unit that can be down on its own is a gap. Units that are mutually `PartOf=`
             // cannot.
-            let mesh = graph.edges_from(first, &["PartOf"]).any(|edge| edge.to == Some(middle));
+            let is_mutual =
+                graph.edges_from(first, &["PartOf"]).any(|edge| edge.to == Some(middle));
             let service = graph.units[middle].service.as_ref();
-            let ends = |service: &Service| service.restart != "always" || service.limit.is_some();
+            let can_stay_down =
+                |service: &Service| service.restart != "always" || service.limit.is_some();
             let start = graph.units[middle].loaded.commands("Service", "ExecStart");
             let sleeps =
                 start.first().is_some_and(|(_, command)| command.program.ends_with("/sleep"));
-            if mesh || sleeps || !service.is_some_and(ends) {
+            if is_mutual || sleeps || !service.is_some_and(can_stay_down) {
                 continue;
             }
 
@@ -238,17 +245,15 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
 /// Reports each ordering cycle at its first requested unit.
 pub fn check_cycles(findings: &mut Findings<'_>) {
     let graph = findings.graph;
-    for circle in graph.circles() {
-        let Some(start) = circle.iter().position(|at| graph.units[*at].asked) else { continue };
-        let mut way = circle.clone();
-        way.rotate_left(start);
-        let at = way[0];
-        let names: Vec<&str> = way.iter().chain(&way[..1]).map(|at| graph.name(*at)).collect();
+    for mut cycle in graph.circles() {
+        let Some(start) = cycle.iter().position(|at| graph.units[*at].asked) else { continue };
+        cycle.rotate_left(start);
+        let at = cycle[0];
+        let names: Vec<&str> = cycle.iter().chain(&cycle[..1]).map(|at| graph.name(*at)).collect();
         let message = format!("ordering cycle: {}", names.join(" after "));
-        let next = way.get(1).copied().unwrap_or(at);
-        let diagnostic =
-            graph.elders(at).find(|(elder, _)| *elder == next).and_then(|(_, edge)| edge);
-        let diagnostic = match diagnostic.filter(|edge| edge.from == at) {
+        let next = cycle.get(1).copied().unwrap_or(at);
+        let edge = graph.elders(at).find(|(elder, _)| *elder == next).and_then(|(_, edge)| edge);
+        let diagnostic = match edge.filter(|edge| edge.from == at) {
             Some(edge) => graph.at(edge, message),
             None => graph.about(at, message),
         };

@@ -255,10 +255,12 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
 
     let needing =
         graph.naming(at, &["Requires", "Requisite", "BindsTo", "Wants"]).map(|edge| edge.from);
-    let behind = needing
+    let dependent = needing
         .into_iter()
         .find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
-    if let Some(other) = behind.filter(|_| service.kind == "simple") {
+    if let Some(other) = dependent
+        && service.kind == "simple"
+    {
         let message = format!(
             "{} is started even if the program of {own} cannot be executed",
             graph.name(other)
@@ -304,9 +306,9 @@ fn check_command(
 ) {
     let loaded = &findings.unit(at).loaded;
     let words = loaded.words("Service", "Environment");
-    let path = words.iter().any(|(_, word)| word.text.starts_with("PATH="));
+    let sets_path = words.iter().any(|(_, word)| word.text.starts_with("PATH="));
     if !command.program.contains(['/', '%'])
-        && path
+        && sets_path
         && loaded.last("Service", "ExecSearchPath").is_none()
     {
         let message = format!("{} is not searched for in this unit's PATH", command.program);
@@ -324,13 +326,13 @@ fn check_command(
     }
 
     let program = command.program.rsplit('/').next().unwrap_or_default();
-    let foreign = INTERPRETERS.iter().any(|language| program.starts_with(language));
+    let is_interpreter = INTERPRETERS.iter().any(|language| program.starts_with(language));
     let runs_date = command.argv.iter().any(|word| word.text.contains("date"));
     for word in &command.argv {
         check_specifiers(findings, at, a, word, runs_date);
         if command.expands() {
             let script = script.is_some_and(|script| script.range == word.range);
-            check_dollars(findings, at, a, word, script, foreign);
+            check_dollars(findings, at, a, word, script, is_interpreter);
         }
     }
 }
@@ -398,7 +400,7 @@ fn check_dollars(
     a: &Assignment,
     word: &Word,
     script: bool,
-    foreign: bool,
+    is_interpreter: bool,
 ) {
     let loaded = &findings.unit(at).loaded;
     if a.value.get(word.range.clone()).is_some_and(|written| written == "$") {
@@ -412,11 +414,11 @@ fn check_dollars(
                     "there is no variable named \"{name}\", so the whole argument is dropped"
                 );
                 let mut diagnostic = warning_at_word(a, word, message);
-                diagnostic.hint =
-                    foreign.then(|| "write $$ to pass a dollar sign to the program".to_owned());
+                diagnostic.hint = is_interpreter
+                    .then(|| "write $$ to pass a dollar sign to the program".to_owned());
                 findings.report(&DOLLAR_LOST, at, diagnostic);
             }
-            Dollar::Literal if !script && !foreign => {
+            Dollar::Literal if !script && !is_interpreter => {
                 let name = first_variable_name(&word.text[range.start..]);
                 // A word with spaces is probably text in the program's own language.
                 let meant = |name: &String| {

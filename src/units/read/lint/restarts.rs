@@ -139,10 +139,10 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
         );
     }
 
-    if let Some(edge) = graph
-        .edges_from(at, &["OnFailure"])
-        .find(|edge| !edge.name.contains(".retry@"))
-        .filter(|_| service.restarts() && !service.direct)
+    if let Some(edge) =
+        graph.edges_from(at, &["OnFailure"]).find(|edge| !edge.name.contains(".retry@"))
+        && service.restarts()
+        && !service.direct
     {
         let other = &edge.name;
         if graph.release.0 >= 254 {
@@ -159,9 +159,9 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
 
     // The retry unit of generated services expects to be started at each crash.
     let mut on_success = graph.edges_from(at, &["OnSuccess"]);
-    if let Some(edge) = on_success
-        .find(|edge| !edge.name.contains(".retry@"))
-        .filter(|_| service.restarts() && graph.release.0 < 254)
+    if let Some(edge) = on_success.find(|edge| !edge.name.contains(".retry@"))
+        && service.restarts()
+        && graph.release.0 < 254
     {
         let message = format!("{} is also started at each crash of {own}", edge.name);
         findings.report(&ON_SUCCESS_OFTEN, at, graph.at(edge, message));
@@ -254,16 +254,17 @@ fn check_kill_signal(findings: &mut Findings<'_>, at: usize) {
     let own = graph.name(at);
     let Some(service) = &graph.units[at].service else { return };
     let kill = loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
-    let listed = |key| {
+    let lists_sigkill = |key| {
         loaded.words("Service", key).iter().any(|(_, word)| values::signal(&word.text) == Some(9))
     };
-    let message = match (listed("SuccessExitStatus"), listed("RestartForceExitStatus")) {
-        (false, _) => format!("each stop leaves {own} failed (Result=signal)"),
-        (true, false) if service.restart == "on-failure" => {
-            format!("an external SIGKILL counts as a clean exit, so {own} is not restarted")
-        }
-        _ => return,
-    };
+    let message =
+        match (lists_sigkill("SuccessExitStatus"), lists_sigkill("RestartForceExitStatus")) {
+            (false, _) => format!("each stop leaves {own} failed (Result=signal)"),
+            (true, false) if service.restart == "on-failure" => {
+                format!("an external SIGKILL counts as a clean exit, so {own} is not restarted")
+            }
+            _ => return,
+        };
     if kill == Some(9) {
         findings.report_at_key(&KILL_SIGNAL, at, ("Service", "KillSignal"), message);
     }

@@ -28,7 +28,7 @@ const BUILTINS: &[&str] = &[
 /// Checks the words of a command line that does not run a shell script.
 pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
     let Some(program) = command.argv.first() else { return };
-    let mut say = |word: &Word, message: String, hint: &str| {
+    let mut report = |word: &Word, message: String, hint: &str| {
         let mut diagnostic = a.at_value(Severity::Warning, word.range.clone(), message);
         diagnostic.hint = Some(hint.to_owned()).filter(|hint| !hint.is_empty());
         findings.report(&SHELL_SYNTAX, at, diagnostic);
@@ -41,7 +41,7 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
         .is_some_and(|(name, _)| !name.is_empty() && !name.contains('/'));
     if assigns {
         let hint = format!("set the variable with Environment={}", command.program);
-        return say(
+        return report(
             program,
             format!("systemd looks for a program called \"{}\"", command.program),
             &hint,
@@ -49,7 +49,7 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
     }
     if BUILTINS.contains(&&*command.program) {
         let hint = if name == "cd" { "use WorkingDirectory=" } else { "" };
-        return say(
+        return report(
             program,
             format!("`{name}` is shell syntax or a shell builtin, not a program"),
             hint,
@@ -64,7 +64,7 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
             continue;
         }
         if let Some(hint) = shell_syntax_hint(&word.text, last, name) {
-            return say(
+            return report(
                 word,
                 format!(
                     "there is no shell, so {name} receives {} as a literal argument",

@@ -58,7 +58,7 @@ pub fn heard(
     place: impl Fn(&str) -> Option<(String, bool)>,
 ) -> Vec<Finding> {
     let mut known: HashSet<Subject> = found.iter().flat_map(subjects).collect();
-    let mut heard: Vec<Finding> = Vec::new();
+    let mut added: Vec<Finding> = Vec::new();
     for line in diagnostic.lines().filter_map(parse) {
         let of_file =
             line.line.and_then(|number| place(line.subject).map(|(file, _)| (file, number)));
@@ -111,9 +111,9 @@ pub fn heard(
         };
         let finding = Finding { pitfall, unit: name.clone(), said: diagnostic };
         known.extend(subjects(&finding));
-        heard.push(finding);
+        added.push(finding);
     }
-    heard
+    added
 }
 
 /// The name of a unit with a file and a line, or with `None` for the whole unit.
@@ -121,10 +121,14 @@ type Subject = (String, Option<(String, u32)>);
 
 /// Returns the line that a finding is about, and the whole unit if the finding is an error.
 fn subjects(finding: &Finding) -> Vec<Subject> {
-    let line = finding.said.place.as_ref().map(|at| Some((at.file.clone(), at.line)));
-    let whole = (finding.pitfall.level == Level::Error).then_some(None);
-
-    line.into_iter().chain(whole).map(|part| (finding.unit.clone(), part)).collect()
+    let mut subjects = Vec::new();
+    if let Some(place) = &finding.said.place {
+        subjects.push((finding.unit.clone(), Some((place.file.clone(), place.line))));
+    }
+    if finding.pitfall.level == Level::Error {
+        subjects.push((finding.unit.clone(), None));
+    }
+    subjects
 }
 
 /// Parses a line such as `<28>/etc/systemd/system/a.service:3: Unknown key ...` or
@@ -138,8 +142,11 @@ fn parse(line: &str) -> Option<Line<'_>> {
         None => (about, None),
     };
     // The final "fatal error" line only repeats the earlier ones.
-    let follows = message.contains("fatal error, unit will not be started");
-    (priority <= 5 && !follows).then_some(Line { priority, subject: file, line: number, message })
+    let is_summary = message.contains("fatal error, unit will not be started");
+    if priority > 5 || is_summary {
+        return None;
+    }
+    Some(Line { priority, subject: file, line: number, message })
 }
 
 /// Returns whether `about` refers to the unit `name`. For a template, the verifier invents an

@@ -66,7 +66,7 @@ impl<'s> ServiceImporter<'s> {
         generated: bool,
         restarted_by_others: bool,
     ) -> ServiceImporter<'s> {
-        let mut reader = ServiceImporter {
+        let mut importer = ServiceImporter {
             graph,
             at,
             generated,
@@ -80,36 +80,40 @@ impl<'s> ServiceImporter<'s> {
             restarted_by_others,
             variables: Variables::default(),
         };
-        let Some(service) = graph.units[at].service.as_ref() else { return reader };
+        let Some(service) = graph.units[at].service.as_ref() else { return importer };
 
-        reader.import_description(service);
-        reader.note_host_specifiers();
-        reader.import_environment();
-        reader.import_commands(service);
-        reader.import_restart(service);
-        reader.import_readiness(service);
-        reader.import_stop(service);
-        reader.import_kill_mode(service);
-        reader.import_identity();
-        reader.import_credentials();
-        reader.import_streams();
-        reader.import_resources();
-        reader.import_sockets();
+        importer.import_description(service);
+        importer.note_host_specifiers();
+        importer.import_environment();
+        importer.import_commands(service);
+        importer.import_restart(service);
+        importer.import_readiness(service);
+        importer.import_stop(service);
+        importer.import_kill_mode(service);
+        importer.import_identity();
+        importer.import_credentials();
+        importer.import_streams();
+        importer.import_resources();
+        importer.import_sockets();
         if generated {
-            reader.import_generated_lines();
+            importer.import_generated_lines();
         }
 
-        reader.ignore_disabled_features();
-        relations::account(graph, at, members, &mut reader.ledger);
-        reader.ledger.close(no_equivalent);
+        importer.ignore_disabled_features();
+        relations::account(graph, at, members, &mut importer.ledger);
+        importer.ledger.close(no_equivalent);
 
         let mut timers = super::timer::Timers::of(graph, at, members);
-        timers.apply_to(&mut reader.lines, graph, at);
-        accepted::remove_rejected(&mut reader.lines, &graph.units[at].loaded, &mut reader.ledger);
-        reader.ledger.left.append(&mut timers.left);
-        reader.ledger.notes.append(&mut timers.notes);
-        reader.ledger.comments.append(&mut timers.comments);
-        reader
+        timers.apply_to(&mut importer.lines, graph, at);
+        accepted::remove_rejected(
+            &mut importer.lines,
+            &graph.units[at].loaded,
+            &mut importer.ledger,
+        );
+        importer.ledger.left.append(&mut timers.left);
+        importer.ledger.notes.append(&mut timers.notes);
+        importer.ledger.comments.append(&mut timers.comments);
+        importer
     }
 
     fn unit(&self) -> &'s Unit {
@@ -275,13 +279,13 @@ impl<'s> ServiceImporter<'s> {
         // restarts. A one-shot that does not remain active is left out of this.
         let follows =
             self.restarted_by_others && service.restart == "no" && (!oneshot || service.remains);
-        let word = match &*service.restart {
+        let restart_type = match &*service.restart {
             "no" if follows => "transient",
             "no" => "temporary",
             "always" => "permanent",
             "on-failure" | "on-abnormal" => "transient",
             other => {
-                let (word, nearest) = match other {
+                let (restart_type, nearest) = match other {
                     "on-success" => ("permanent", "always"),
                     _ => ("transient", "on-failure"),
                 };
@@ -291,15 +295,16 @@ impl<'s> ServiceImporter<'s> {
                     );
                     self.skip_line(assignment, why);
                 }
-                word
+                restart_type
             }
         };
 
         // One-shots have a different default restart type.
-        if word != if oneshot { "transient" } else { "permanent" } {
-            self.set("restart", string(word));
+        let default = if oneshot { "transient" } else { "permanent" };
+        if restart_type != default {
+            self.set("restart", string(restart_type));
         }
-        self.import_exit_statuses(service, word);
+        self.import_exit_statuses(service, restart_type);
 
         if follows {
             self.set(
@@ -376,7 +381,7 @@ impl<'s> ServiceImporter<'s> {
     }
 
     /// Imports the exit status lists: which exits are normal, and which prevent or force a restart.
-    fn import_exit_statuses(&mut self, service: &Service, word: &str) {
+    fn import_exit_statuses(&mut self, service: &Service, restart_type: &str) {
         let mut success = self.take_parsed_words("SuccessExitStatus", values::status);
         let mut force = self.take_parsed_words("RestartForceExitStatus", values::status);
         let mut prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
@@ -392,7 +397,7 @@ impl<'s> ServiceImporter<'s> {
 
         let clean: Vec<Status> = CLEAN_SIGNALS.iter().copied().map(Status::Signal).collect();
         if service.kind != "oneshot"
-            && word == "transient"
+            && restart_type == "transient"
             && !(self.generated && clean.iter().all(|s| force.contains(s)))
         {
             success.extend(clean.iter().filter(|status| !force.contains(status)));
@@ -400,14 +405,14 @@ impl<'s> ServiceImporter<'s> {
 
         // A signal in both lists is the stop signal, which counts as a crash if another process
         // sends it.
-        let asked =
+        let is_successful_signal =
             |status: &Status| success.contains(status) && matches!(status, Status::Signal(_));
-        let both: Vec<Status> = force.iter().copied().filter(asked).collect();
+        let both: Vec<Status> = force.iter().copied().filter(is_successful_signal).collect();
         let signal =
             self.unit().loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
-        let ours = Status::Signal(signal.unwrap_or(15));
-        let strange = |status: &Status| self.generated && *status == ours;
-        success.retain(|status| !both.contains(status) && !strange(status));
+        let stop_signal = Status::Signal(signal.unwrap_or(libc::SIGTERM));
+        let is_generated_stop_signal = |status: &Status| self.generated && *status == stop_signal;
+        success.retain(|status| !both.contains(status) && !is_generated_stop_signal(status));
         force.retain(|status| !both.contains(status) && !clean.contains(status));
 
         let lists = [
@@ -415,14 +420,13 @@ impl<'s> ServiceImporter<'s> {
             ("restart_prevent_exit_status", prevent),
             ("restart_force_exit_status", force),
         ];
-        for (key, mut statuses) in lists {
-            let mut seen = Vec::new();
-            statuses.retain(|status| {
-                !seen.contains(status) && {
-                    seen.push(*status);
-                    true
+        for (key, with_duplicates) in lists {
+            let mut statuses = Vec::new();
+            for status in with_duplicates {
+                if !statuses.contains(&status) {
+                    statuses.push(status);
                 }
-            });
+            }
             if !statuses.is_empty() {
                 let shown = statuses.iter().map(|status| match status {
                     Status::Code(code) => code.to_string(),
@@ -450,11 +454,11 @@ impl<'s> ServiceImporter<'s> {
             _ => {}
         }
 
-        let whole = self.take_duration("TimeoutSec");
-        let start = self.take_duration("TimeoutStartSec").or(whole);
-        let asked = self.lines.iter().any(|(key, _)| key.starts_with("ready."));
+        let both_timeouts = self.take_duration("TimeoutSec");
+        let start = self.take_duration("TimeoutStartSec").or(both_timeouts);
+        let has_probe = self.lines.iter().any(|(key, _)| key.starts_with("ready."));
         match &*service.kind {
-            "notify" | "notify-reload" if !asked => self.set("ready.notify", "true"),
+            "notify" | "notify-reload" if !has_probe => self.set("ready.notify", "true"),
             "forking" | "dbus" => {
                 let why = if service.kind == "dbus" {
                     "readiness by D-Bus name is not supported"
@@ -476,8 +480,8 @@ impl<'s> ServiceImporter<'s> {
             if let Some(time) = start.filter(|time| *time != INFINITY && !time.is_zero()) {
                 self.set("runtime_max", string(&show(time)));
             }
-        } else if let Some(time) =
-            start.filter(|_| !self.lines.iter().any(|(key, _)| key == "ready.within"))
+        } else if let Some(time) = start
+            && !self.lines.iter().any(|(key, _)| key == "ready.within")
         {
             // Generated units add one second when woodward, not systemd, enforces the timeout.
             let settle = self.lines.iter().find(|(key, _)| key == "ready.settle");
@@ -506,9 +510,9 @@ impl<'s> ServiceImporter<'s> {
     }
 
     fn import_stop(&mut self, service: &Service) {
-        let whole = self.take("TimeoutSec").and_then(|line| values::span(&line.value));
+        let both_timeouts = self.take("TimeoutSec").and_then(|line| values::span(&line.value));
         let signal = self.take_parsed("KillSignal", values::signal);
-        let time = self.take_duration("TimeoutStopSec").or(whole);
+        let time = self.take_duration("TimeoutStopSec").or(both_timeouts);
         let never_killed = self.take_parsed("SendSIGKILL", values::boolean) == Some(false);
         if never_killed && !self.generated {
             self.ledger.note(
@@ -527,7 +531,7 @@ impl<'s> ServiceImporter<'s> {
         }
 
         match time {
-            _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
+            _ if signal == Some(libc::SIGKILL) => self.set("shutdown", "\"brutal_kill\""),
             _ if never_killed => self.set("shutdown", "\"infinity\""),
             Some(time) if time.is_zero() || time == INFINITY => {
                 self.set("shutdown", "\"infinity\"")
@@ -535,7 +539,9 @@ impl<'s> ServiceImporter<'s> {
             Some(time) => self.set("shutdown", string(&show(time))),
             None => {}
         }
-        if let Some(signal) = signal.filter(|signal| !matches!(signal, 9 | 15)) {
+        if let Some(signal) =
+            signal.filter(|signal| !matches!(*signal, libc::SIGKILL | libc::SIGTERM))
+        {
             self.set("stop.signal", string(&signal_name(signal)));
         }
     }

@@ -17,9 +17,9 @@ use crate::util::values::quantities;
 
 impl ServiceImporter<'_> {
     pub(super) fn import_identity(&mut self) {
-        for (key, ours) in [("User", "user"), ("Group", "group")] {
+        for (key, tree_key) in [("User", "user"), ("Group", "group")] {
             if let Some(text) = self.take_text(key) {
-                self.set(ours, string(&text));
+                self.set(tree_key, string(&text));
             }
         }
         self.import_dynamic_user();
@@ -31,9 +31,9 @@ impl ServiceImporter<'_> {
         if let Some(mask) = self.take_text("UMask") {
             self.set("umask", string(&mask));
         }
-        for (key, ours) in [("Nice", "nice"), ("OOMScoreAdjust", "oom_score_adjust")] {
+        for (key, tree_key) in [("Nice", "nice"), ("OOMScoreAdjust", "oom_score_adjust")] {
             if let Some(number) = self.take_parsed(key, |text| text.parse::<i32>().ok()) {
-                self.set(ours, number.to_string());
+                self.set(tree_key, number.to_string());
             }
         }
         self.import_cpu_affinity();
@@ -152,9 +152,10 @@ impl ServiceImporter<'_> {
         let key = format!("Limit{}", name.to_uppercase());
         let value = string(&self.take_parsed(&key, |text| rlimit(name, text))?);
         let line = self.take(&key)?;
-        self.ledger
-            .accepts(line, &format!("limits.{name}"), &value)
-            .then(|| (name.to_owned(), value))
+        if !self.ledger.accepts(line, &format!("limits.{name}"), &value) {
+            return None;
+        }
+        Some((name.to_owned(), value))
     }
 
     pub(super) fn import_streams(&mut self) {
@@ -224,11 +225,13 @@ impl ServiceImporter<'_> {
                 for (key, prefix) in
                     [("user", "--user="), ("group", "--group="), ("mode", "--mode=")]
                 {
-                    let value = flags.iter().find_map(|flag| flag.strip_prefix(prefix));
-                    access.extend(value.map(|value| (key, string(value))));
+                    if let Some(value) = flags.iter().find_map(|flag| flag.strip_prefix(prefix)) {
+                        access.push((key, string(value)));
+                    }
                 }
-                access
-                    .extend(flags.contains(&"--preserve").then(|| ("preserve", "true".to_owned())));
+                if flags.contains(&"--preserve") {
+                    access.push(("preserve", "true".to_owned()));
+                }
                 break;
             }
         }
@@ -251,7 +254,7 @@ impl ServiceImporter<'_> {
                     );
                 }
                 Ok(Some((name, source))) if source.starts_with('/') => {
-                    drop(sources.insert(name.to_owned(), string(source)))
+                    sources.insert(name.to_owned(), string(source));
                 }
                 Ok(_) => self.skip_line(
                     assignment,
@@ -266,21 +269,21 @@ impl ServiceImporter<'_> {
     }
 
     pub(super) fn import_resources(&mut self) {
-        for (key, ours) in [("MemoryMax", "memory_max"), ("MemoryHigh", "memory_high")] {
+        for (key, tree_key) in [("MemoryMax", "memory_max"), ("MemoryHigh", "memory_high")] {
             let Some(a) = self.take(key) else { continue };
             match values::size(&a.value) {
-                Some(u64::MAX) => self.set(ours, "\"infinity\""),
+                Some(u64::MAX) => self.set(tree_key, "\"infinity\""),
                 Some(0) => self.skip_line(a, "systemd ignores a limit of 0"),
-                Some(bytes) => self.set(ours, string(&bytes.to_string())),
+                Some(bytes) => self.set(tree_key, string(&bytes.to_string())),
                 None if !a.value.ends_with('%') => self.skip_line(a, INVALID),
                 None => self.skip_line(a, "a percentage of the host's memory is not supported"),
             }
         }
 
-        for (key, ours) in [("CPUWeight", "cpu_weight"), ("IOWeight", "io_weight")] {
+        for (key, tree_key) in [("CPUWeight", "cpu_weight"), ("IOWeight", "io_weight")] {
             let Some(a) = self.take(key) else { continue };
             match a.value.parse::<u32>() {
-                Ok(number) => self.set(ours, number.to_string()),
+                Ok(number) => self.set(tree_key, number.to_string()),
                 Err(_) => self.skip_line(a, "not a number"),
             }
         }
@@ -302,10 +305,11 @@ impl ServiceImporter<'_> {
             }
         }
 
-        for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")]
+        for (key, tree_key) in
+            [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")]
         {
             if self.take_parsed(key, values::boolean) == Some(true) {
-                self.set(ours, "true");
+                self.set(tree_key, "true");
             }
         }
 
@@ -401,7 +405,10 @@ impl ServiceImporter<'_> {
     /// not run as root instead.
     fn import_dynamic_user(&mut self) {
         let is_dynamic = self.take_parsed("DynamicUser", values::boolean) == Some(true);
-        let Some(dynamic) = self.take("DynamicUser").filter(|_| is_dynamic) else { return };
+        let Some(dynamic) = self.take("DynamicUser") else { return };
+        if !is_dynamic {
+            return;
+        }
         let name = match self.unit().loaded.last("Service", "User") {
             Some(user) => user.value.clone(),
             None => {

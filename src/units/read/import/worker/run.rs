@@ -39,7 +39,9 @@ impl<'s> ServiceImporter<'s> {
         let mut unset = self.take_words("UnsetEnvironment");
 
         let mut pairs: Vec<(String, String)> = self.directory_variables();
-        pairs.extend(self.pid_file().map(|file| ("PIDFILE".to_owned(), file)));
+        if let Some(file) = self.pid_file() {
+            pairs.push(("PIDFILE".to_owned(), file));
+        }
         for (name, value) in self.assigned_variables() {
             pairs.retain(|(other, _)| *other != name);
             pairs.push((name, value));
@@ -62,25 +64,26 @@ impl<'s> ServiceImporter<'s> {
         let copied = from_files.differing();
         unset.extend(from_files.surplus());
 
-        let more = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
+        let may_have_others = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
         let is_inherited = |name: &String| inherited.iter().any(|(other, _)| other == name);
         // A variable that the unit does not assign may still be set at the start, as
         // `NOTIFY_SOCKET` is.
         let is_set_elsewhere = |name: &String| {
-            more || is_inherited(name)
+            may_have_others
+                || is_inherited(name)
                 || PRESET_VARIABLES.contains(&&**name)
                 || !assigned.contains(name)
         };
         unset.retain(|name| !self.generated && is_set_elsewhere(name));
 
-        let loses = |(name, _): &(String, String)| {
+        let is_overridable = |(name, _): &(String, String)| {
             !files.is_empty()
                 && !self.generated
                 && !PRESET_VARIABLES.contains(&&**name)
                 && !is_inherited(name)
                 && !name.ends_with("_DIRECTORY")
         };
-        let (defaults, mut fixed): (Vec<_>, Vec<_>) = pairs.into_iter().partition(loses);
+        let (defaults, mut fixed): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_overridable);
         fixed.retain(|(name, _)| !from_files.under_systemd.contains_key(name));
         if !files.is_empty()
             && !self.generated
@@ -121,13 +124,13 @@ impl<'s> ServiceImporter<'s> {
             && (sets_path || self.manager.default_environment(self.graph).0.contains_key("PATH"));
         // A command line can use the manager's variables. Their values are known unless something
         // may change them.
-        inherited.retain(|(name, _)| !more && !PRESET_VARIABLES.contains(&&**name));
+        inherited.retain(|(name, _)| !may_have_others && !PRESET_VARIABLES.contains(&&**name));
 
         let given = self.duplicate_socket_names().map(|names| ("LISTEN_FDNAMES".to_owned(), names));
         self.variables = Variables {
             known: inherited.into_iter().chain(fixed).collect(),
             has_own_path,
-            may_have_others: more,
+            may_have_others,
             defaults,
             forced: given.into_iter().collect(),
             unset,
@@ -265,7 +268,8 @@ impl<'s> ServiceImporter<'s> {
             );
         }
 
-        match start.filter(|_| lines.len() == written) {
+        let are_all_converted = lines.len() == written;
+        match start.filter(|_| are_all_converted) {
             // Do not substitute a dummy command: the service would appear to run but do nothing.
             None if written > 0 => self.set("command", UNWRITTEN),
             Some(start) => {
@@ -276,12 +280,13 @@ impl<'s> ServiceImporter<'s> {
                 } else {
                     argv
                 };
-                match command::split_command_on_restart(argv).filter(|_| self.generated) {
-                    Some((first, again)) => {
-                        self.set("command", list(first));
-                        self.set("command_on_restart", list(again));
-                    }
-                    None => self.set("command", list(argv)),
+                if self.generated
+                    && let Some((first, again)) = command::split_command_on_restart(argv)
+                {
+                    self.set("command", list(first));
+                    self.set("command_on_restart", list(again));
+                } else {
+                    self.set("command", list(argv));
                 }
                 self.command = argv.to_vec();
                 for (key, value) in &ready {
@@ -294,6 +299,14 @@ impl<'s> ServiceImporter<'s> {
             None => self.set("command", list(["/bin/true"])),
         }
 
+        self.import_before_start(service);
+        self.import_after_ready(posts);
+        self.import_after_stop(service);
+        self.import_stop_command(service);
+        self.import_reload(service);
+    }
+
+    fn import_before_start(&mut self, service: &Service) {
         let mut before = self.take_path_conditions(service);
         before.extend(self.take_directory_modes());
         before.extend(self.take_commands("ExecStartPre"));
@@ -307,7 +320,10 @@ impl<'s> ServiceImporter<'s> {
             }
         }
         self.set_hooks("before_start", before);
+    }
 
+    /// Converts the `ExecStartPost=` commands to readiness keys and `after_ready` hooks.
+    fn import_after_ready(&mut self, mut posts: Vec<ImportedCommand>) {
         for command in &posts {
             let found = command::ready_keys(&command.argv).unwrap_or_default();
             for (key, value) in &found {
@@ -332,21 +348,23 @@ impl<'s> ServiceImporter<'s> {
             posts.remove(0);
         }
         self.set_hooks("after_ready", posts);
+    }
 
-        let mut ends = self.take_commands("ExecStopPost");
+    fn import_after_stop(&mut self, service: &Service) {
+        let mut hooks = self.take_commands("ExecStopPost");
         if self.generated {
             // Drop woodward's own lines: the readiness proxy's cleanup, the "started" marker, and
             // the stop of the supervisor.
-            let ours = |word: &str| {
+            let is_own = |word: &str| {
                 word.ends_with("--drain")
                     || word.contains("/started-")
                     || word.contains("-abort.service")
             };
-            ends.retain(|command| !command.argv.iter().any(|word| ours(word)));
-            self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
+            hooks.retain(|command| !command.argv.iter().any(|word| is_own(word)));
+            self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && is_own(&left.value)));
             // Every generated `after_stop` hook has the prefix `-`, because its failure is only
             // reported.
-            for command in &mut ends {
+            for command in &mut hooks {
                 command.may_fail = false;
             }
         }
@@ -355,9 +373,11 @@ impl<'s> ServiceImporter<'s> {
                 self.skip_line(line, "an `after_stop` hook would run as soon as the one-shot has finished, so the command was left out");
             }
         } else {
-            self.set_hooks("after_stop", ends);
+            self.set_hooks("after_stop", hooks);
         }
+    }
 
+    fn import_stop_command(&mut self, service: &Service) {
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
             match split_stop_wait(&stop.argv) {
                 Some((command, wait)) => {
@@ -372,8 +392,6 @@ impl<'s> ServiceImporter<'s> {
                 }
             }
         }
-
-        self.import_reload(service);
     }
 
     /// Removes and returns the `ExecStartPost=` commands of a one-shot, which runs no `after_ready`
@@ -481,8 +499,8 @@ impl<'s> ServiceImporter<'s> {
             }
             (Some(reload), _) => self.set("reload.command", list(&reload.argv)),
             (None, _) if service.kind == "notify-reload" => {
-                let asked = self.take_parsed("ReloadSignal", values::signal);
-                self.set("reload.signal", string(&signal_name(asked.unwrap_or(1))));
+                let signal = self.take_parsed("ReloadSignal", values::signal);
+                self.set("reload.signal", string(&signal_name(signal.unwrap_or(1))));
             }
             (None, _) => {}
         }

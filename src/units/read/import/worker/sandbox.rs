@@ -48,14 +48,14 @@ fn protected(key: &str, value: &str) -> Option<(&'static [&'static str], Option<
 impl ServiceImporter<'_> {
     pub(super) fn import_read_only_paths(&mut self) {
         let bare = |path: &String| path.trim_start_matches(['-', '+']).to_owned();
-        let listed = self.take_words("ReadOnlyPaths");
-        if listed.iter().any(|path| path.starts_with('-')) && !self.generated {
+        let read_only = self.take_words("ReadOnlyPaths");
+        if read_only.iter().any(|path| path.starts_with('-')) && !self.generated {
             self.ledger
                 .notes
                 .push("in a tree, the start fails if a read-only path is missing".to_owned());
         }
 
-        let mut paths: Vec<String> = listed.iter().map(bare).collect();
+        let mut paths: Vec<String> = read_only.iter().map(bare).collect();
         // In a generated unit, the other keys come from `harden`.
         if !self.generated {
             let mut writable: Vec<String> =
@@ -97,7 +97,10 @@ impl ServiceImporter<'_> {
         let Some((all, lost)) = self.take_parsed(key, |value| protected(key, value)) else {
             return Vec::new();
         };
-        let Some(line) = self.take(key).filter(|_| !all.is_empty()) else { return Vec::new() };
+        let Some(line) = self.take(key) else { return Vec::new() };
+        if all.is_empty() {
+            return Vec::new();
+        }
         let (open, paths): (Vec<&str>, Vec<&str>) = all
             .iter()
             .copied()
