@@ -134,13 +134,8 @@ fn run(program: &str, operand: &Path) -> Result<String, String> {
 
         let mut start = [0; 1024];
         let length = output.read_at(&mut start, 0)?;
-        Ok((
-            status,
-            String::from_utf8_lossy(&start[..length])
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" "),
-        ))
+        let text = String::from_utf8_lossy(&start[..length]);
+        Ok((status, text.split_whitespace().collect::<Vec<_>>().join(" ")))
     };
 
     match attempt() {
@@ -160,8 +155,10 @@ fn uuid_of(source: &Path) -> Option<String> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "exec \"$@\" 3<&0 </dev/null", "sh"]).args(arguments);
     let output = command.stdin(scratch).stderr(Stdio::null()).output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
     block_devices::uuid_in(&String::from_utf8_lossy(&output.stdout))
-        .filter(|_| output.status.success())
 }
 
 /// Describes the file system on the mount point of a line, if its UUID is known to differ from the
@@ -171,13 +168,14 @@ fn foreign_mount(line: &MountPoint, table: &[Mount]) -> Option<String> {
     let found = uuid_of(&device)?;
     let named = line.uuid().map(str::to_owned).or_else(|| uuid_of(&line.disk()?))?;
 
-    (!found.eq_ignore_ascii_case(&named)).then(|| {
-        format!(
-            "another file system is mounted there: {} has the UUID {found}, but the disk in {} has {named}",
-            device.display(),
-            line.place()
-        )
-    })
+    if found.eq_ignore_ascii_case(&named) {
+        return None;
+    }
+    Some(format!(
+        "another file system is mounted there: {} has the UUID {found}, but the disk in {} has {named}",
+        device.display(),
+        line.place()
+    ))
 }
 
 async fn mount_and_watch(written: &Path) -> Result<(), String> {
@@ -282,7 +280,8 @@ fn busy_timeout() -> Duration {
 /// other.
 async fn remove_mounts(point: &Path) -> Result<(), UnmountFailure> {
     let deadline = Instant::now() + busy_timeout();
-    let (mut attempts, mut is_announced) = (0, false);
+    let mut attempts = 0;
+    let mut is_announced = false;
 
     while is_mounted(point).map_err(unproved)? {
         let result = run("umount", point);
@@ -296,7 +295,8 @@ async fn remove_mounts(point: &Path) -> Result<(), UnmountFailure> {
                     users: users_of(point),
                 });
             }
-            if !std::mem::replace(&mut is_announced, true) {
+            if !is_announced {
+                is_announced = true;
                 announce_wait(point);
             }
             sleep(RETRY_DELAY).await;
@@ -325,8 +325,11 @@ fn announce_wait(point: &Path) {
     report_status(&wait);
 
     let point = point.to_owned();
-    let search =
-        move || users_of(&point).inspect(|users| report_status(&format!("{wait}: {users}")));
+    let search = move || {
+        if let Some(users) = users_of(&point) {
+            report_status(&format!("{wait}: {users}"));
+        }
+    };
     // Without a thread, the status only lacks the names.
     let _ = std::thread::Builder::new().spawn(search);
 }
@@ -342,12 +345,14 @@ fn users_of(point: &Path) -> Option<String> {
 }
 
 fn describe_users(users: &[String]) -> Option<String> {
+    if users.is_empty() {
+        return None;
+    }
     let (named, others) = users.split_at(users.len().min(MAX_NAMED));
     let more =
         if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
 
-    (!named.is_empty())
-        .then(|| format!("it is used by {}{more}", named.join(", ").replace(char::is_control, "")))
+    Some(format!("it is used by {}{more}", named.join(", ").replace(char::is_control, "")))
 }
 
 /// Returns the devices that an unmount must have released. `before` is the mount table from before

@@ -41,7 +41,7 @@ pub(crate) struct InvariantChecker {
 
 impl InvariantChecker {
     /// Creates a checker for the tree's current state. It ignores events up to sequence number
-    /// `seen`.
+    /// `last_seq`.
     pub(crate) fn new(tree: &str, rows: &[Row], last_seq: u64) -> InvariantChecker {
         let down =
             |row: &&Row| matches!(row.state, State::Stopped | State::Parked) || row.held.is_some();
@@ -88,8 +88,8 @@ impl InvariantChecker {
         let generation = fact.generation;
         match fact.event() {
             Event::Started { pid: Some(_), .. } => {
-                if let Some(before) =
-                    self.running.insert(path.clone(), generation).filter(|g| *g != generation)
+                if let Some(before) = self.running.insert(path.clone(), generation)
+                    && before != generation
                 {
                     self.record_violation(format!(
                         "{path}: generation {generation} started, but no exit of generation {before} is recorded"
@@ -148,8 +148,7 @@ impl InvariantChecker {
                 continue;
             }
 
-            let who: Vec<String> = pids.iter().map(i32::to_string).collect();
-            let who = who.join(", ");
+            let who = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(", ");
             match rows.iter().find(|row| row.path == *path) {
                 None => wrong.push(format!("{path}: orphaned processes: {who}")),
                 Some(row) if row.generation != *generation => {

@@ -141,10 +141,10 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
     };
     let target = |row: &Row| {
         let above = || rows.iter().find(|other| Some(other.path.as_str()) == parent(&row.path));
-        let account = Some(row).filter(|row| row.limit.is_some()).or_else(above)?;
-        let limit = account.limit?;
+        let owner = if row.limit.is_some() { row } else { above()? };
+        let limit = owner.limit?;
         let path = row.path.clone();
-        let budget_owner = account.path.clone();
+        let budget_owner = owner.path.clone();
         Some(schedule::Target {
             path,
             budget_owner,
@@ -200,15 +200,12 @@ impl ChaosRun<'_> {
                 self.inject(due)?;
             }
 
-            let over = next.peek().is_none()
+            let is_over = next.peek().is_none()
                 && self.active_faults.is_empty()
                 && passed >= end
                 && self.unreachable_since.is_none();
-            if over
-                || self
-                    .unreachable_since
-                    .is_some_and(|since| clock::now().0 - since > MAX_DAEMON_ABSENCE)
-            {
+            let is_daemon_gone = |since| clock::now().0 - since > MAX_DAEMON_ABSENCE;
+            if is_over || self.unreachable_since.is_some_and(is_daemon_gone) {
                 break;
             }
             Client::pause(POLL_INTERVAL);
@@ -343,22 +340,18 @@ impl ChaosRun<'_> {
         forecast: Option<&CrashImpact>,
     ) -> Option<String> {
         if planned.kind == Kind::Daemon {
-            let dying = self.active_faults.iter().any(|case| case.planned.kind == Kind::Daemon);
+            let dying = self.active_faults.iter().any(|active| active.planned.kind == Kind::Daemon);
             return dying.then(|| "the daemon has only just restarted".to_owned());
         }
         let touches = |other: &str| is_within(other, branch) || is_within(branch, other);
-        if let Some(case) = self.active_faults.iter().find(|case| touches(&case.branch)) {
-            let kind = case.planned.kind != Kind::Daemon;
-            return Some(if kind {
-                format!("still recovering from fault {}", case.planned.n)
+        if let Some(active) = self.active_faults.iter().find(|active| touches(&active.branch)) {
+            return Some(if active.planned.kind != Kind::Daemon {
+                format!("still recovering from fault {}", active.planned.n)
             } else {
                 "the daemon has only just restarted".to_owned()
             });
         }
-        let down = self.expected_up.iter().filter(|path| is_within(path, branch));
-        if let Some(path) =
-            down.into_iter().find(|path| !self.row(path).is_some_and(Row::is_as_planned))
-        {
+        if let Some(path) = self.not_up_in(branch).first() {
             return Some(format!("{path} is not up"));
         }
         let Some(own) = self.row(&planned.path).filter(|row| row.state == State::Up) else {
@@ -374,31 +367,34 @@ impl ChaosRun<'_> {
         }
 
         let is_final = cost > 0 && forecast.is_some_and(|it| it.stops.contains(&planned.path));
-        is_final.then(|| "it would not be restarted".to_owned())
+        if is_final {
+            return Some("it would not be restarted".to_owned());
+        }
+        None
     }
 
     /// Removes the active faults that have recovered or timed out. A timeout is a violation.
     fn resolve_faults(&mut self) -> Result<(), Failure> {
         let mut open = Vec::new();
-        for case in std::mem::take(&mut self.active_faults) {
-            let age = clock::now().0 - case.at;
-            if self.has_recovered(&case, age) {
-                self.verify_recovery(&case, age)?;
-            } else if age > self.recovery_timeout + case.planned.time {
-                let missing: Vec<&str> = self.not_up_in(&case.branch);
+        for active in std::mem::take(&mut self.active_faults) {
+            let age = clock::now().0 - active.at;
+            if self.has_recovered(&active, age) {
+                self.verify_recovery(&active, age)?;
+            } else if age > self.recovery_timeout + active.planned.time {
+                let missing: Vec<&str> = self.not_up_in(&active.branch);
                 let what = match missing.as_slice() {
-                    [] => format!("{} was not restarted", case.planned.path),
+                    [] => format!("{} was not restarted", active.planned.path),
                     some => format!("{} did not come up again", some.join(", ")),
                 };
                 let what = format!(
                     "fault {}, {} to {}: {what}",
-                    case.planned.n,
-                    case.planned.kind.name(),
-                    case.planned.path
+                    active.planned.n,
+                    active.planned.kind.name(),
+                    active.planned.path
                 );
                 self.checker.record_violation(what);
             } else {
-                open.push(case);
+                open.push(active);
             }
         }
         self.active_faults = open;
@@ -413,41 +409,43 @@ impl ChaosRun<'_> {
             .collect()
     }
 
-    fn has_recovered(&self, case: &ActiveFault, age: u64) -> bool {
+    fn has_recovered(&self, active: &ActiveFault, age: u64) -> bool {
         let restarted = || {
-            self.row(&case.planned.path).is_some_and(|row| row.generation > case.done.generation)
+            self.row(&active.planned.path)
+                .is_some_and(|row| row.generation > active.done.generation)
         };
-        let had_its_time = match case.planned.kind {
+        let had_its_time = match active.planned.kind {
             Kind::Kill | Kind::KillAll | Kind::SlowStart | Kind::ExecFailure => restarted(),
             // A service need not exit when one of its processes is killed.
             Kind::KillOne => restarted() || age > 1000,
-            Kind::Hang | Kind::Flood => age > case.planned.time + 500,
+            Kind::Hang | Kind::Flood => age > active.planned.time + 500,
             // The daemon dies within 50 ms of its response, so by now the daemon that responds is a
             // new one.
             Kind::Daemon => age > 400,
         };
-        had_its_time && self.not_up_in(&case.branch).is_empty()
+        had_its_time && self.not_up_in(&active.branch).is_empty()
     }
 
     /// Checks that `why` explains every restart in the fault's branch, and reports the recovery.
-    fn verify_recovery(&mut self, case: &ActiveFault, age: u64) -> Result<(), Failure> {
+    fn verify_recovery(&mut self, active: &ActiveFault, age: u64) -> Result<(), Failure> {
         let changed: Vec<(String, u64)> = self
             .rows
             .iter()
-            .filter(|row| is_within(&row.path, &case.branch))
+            .filter(|row| is_within(&row.path, &active.branch))
             .filter(|row| {
-                case.generations_before
+                active
+                    .generations_before
                     .get(&row.path)
                     .is_some_and(|before| row.generation > *before)
             })
-            .map(|row| (row.path.clone(), case.generations_before[&row.path]))
+            .map(|row| (row.path.clone(), active.generations_before[&row.path]))
             .collect();
-        let n = case.planned.n;
-        let kind = case.planned.kind;
+        let n = active.planned.n;
+        let kind = active.planned.kind;
 
         if kind == Kind::Daemon {
             let affected = |path: &str| {
-                let meanwhile = |until: &Option<u64>| until.is_none_or(|until| until >= case.at);
+                let meanwhile = |until: &Option<u64>| until.is_none_or(|until| until >= active.at);
                 self.affected
                     .iter()
                     .any(|((_, branch), until)| meanwhile(until) && is_within(path, branch))
@@ -466,13 +464,13 @@ impl ChaosRun<'_> {
             }
         } else {
             // The branch may have been restarting up to this moment.
-            if let Some(affected) = self.affected.get_mut(&(n, case.branch.clone())) {
+            if let Some(affected) = self.affected.get_mut(&(n, active.branch.clone())) {
                 *affected = Some(clock::now().0);
             }
             for (path, before) in &changed {
                 let Some(why) = self.why(path)? else { continue };
                 if !explains(&why, path, *before) {
-                    let what = format!("fault {n}, {} to {}", kind.name(), case.planned.path);
+                    let what = format!("fault {n}, {} to {}", kind.name(), active.planned.path);
                     self.checker.record_violation(format!(
                         "{what}: `woodward why {path}` does not explain the restart; it reports: {}",
                         why.answer
@@ -483,7 +481,7 @@ impl ChaosRun<'_> {
 
         self.printer.fault_recovered(
             clock::now().0 - self.started_at,
-            &case.planned,
+            &active.planned,
             age,
             changed.len(),
         );

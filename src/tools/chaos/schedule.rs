@@ -55,7 +55,7 @@ pub(crate) struct PlannedFault {
 /// them.
 pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFault>, u64) {
     let mut random = Random(plan.seed);
-    let mut accounts: HashMap<&str, Vec<u64>> = HashMap::new();
+    let mut budgets: HashMap<&str, Vec<u64>> = HashMap::new();
     let mut planned = Vec::new();
     let mut left_out = 0;
     let mut at = 0;
@@ -74,9 +74,9 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
         let length = random.below(1000);
         let pick = random.next();
 
-        let free = (0..targets.len()).map(|n| &targets[(first + n) % targets.len()]);
-        let target = free.into_iter().find(|target| {
-            let used = accounts.entry(&target.budget_owner).or_default();
+        let mut candidates = (0..targets.len()).map(|n| &targets[(first + n) % targets.len()]);
+        let target = candidates.find(|target| {
+            let used = budgets.entry(&target.budget_owner).or_default();
             let period = u64::from(target.period) * 1000;
             used.retain(|then| then + period > at);
             used.len() + restart_cost(kind) <= usable_restarts(target.intensity)
@@ -85,7 +85,7 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
         let path = match (kind, target) {
             (Kind::Daemon, _) => plan.tree.clone(),
             (_, Some(target)) => {
-                let used = accounts.entry(&target.budget_owner).or_default();
+                let used = budgets.entry(&target.budget_owner).or_default();
                 used.extend(std::iter::repeat_n(at, restart_cost(kind)));
                 target.path.clone()
             }

@@ -30,8 +30,11 @@ const PID_FILE: &str = "pid";
 
 /// Returns the directory of a container's bundle.
 pub fn directory(name: &str) -> PathBuf {
-    let own = std::env::var_os("XDG_RUNTIME_DIR").filter(|_| !nix::unistd::geteuid().is_root());
-    own.map_or_else(|| PathBuf::from("/run"), PathBuf::from).join("woodward-containers").join(name)
+    let runtime = match std::env::var_os("XDG_RUNTIME_DIR") {
+        Some(own) if !nix::unistd::geteuid().is_root() => PathBuf::from(own),
+        _ => PathBuf::from("/run"),
+    };
+    runtime.join("woodward-containers").join(name)
 }
 
 /// Returns the PID of the first process from the container's most recent start.
@@ -111,9 +114,8 @@ fn configure(
             || value.parse::<i64>().map_err(|_| format!("{word}: the value is not a number"));
         match flag {
             "--network" if value == "host" => {
-                let namespaces = spec["linux"]["namespaces"].as_array_mut();
-                if let Some(all) = namespaces {
-                    all.retain(|namespace| namespace["type"] != "network");
+                if let Some(namespaces) = spec["linux"]["namespaces"].as_array_mut() {
+                    namespaces.retain(|namespace| namespace["type"] != "network");
                 }
             }
             "--network" | "--interactive" => {}
@@ -121,16 +123,7 @@ fn configure(
                 let (name, value) = value.split_once('=').unwrap_or((value, ""));
                 spec["annotations"][name] = json!(value);
             }
-            "--volume" => {
-                let mut parts = value.splitn(3, ':');
-                let (source, destination) = (parts.next(), parts.next());
-                let options = ["rbind"]
-                    .into_iter()
-                    .chain(parts.next().into_iter().flat_map(|all| all.split(',')));
-                let options: Vec<&str> = options.collect();
-                let mount = json!({ "source": source, "destination": destination, "type": "bind", "options": options });
-                push(&mut spec["mounts"], mount);
-            }
+            "--volume" => push(&mut spec["mounts"], bind_mount(value)),
             "--tmpfs" => {
                 let options = ["nosuid", "nodev", "mode=1777"];
                 let mount = json!({ "source": "tmpfs", "destination": value, "type": "tmpfs", "options": options });
@@ -194,6 +187,18 @@ fn configure(
     remove(&mut spec["process"]["capabilities"], "inheritable");
     spec["process"]["args"] = words.collect();
     Ok(())
+}
+
+/// Returns the mount for a value of `--volume`, which is `SOURCE:DESTINATION[:OPTIONS]`.
+fn bind_mount(volume: &str) -> Value {
+    let mut parts = volume.splitn(3, ':');
+    let source = parts.next();
+    let destination = parts.next();
+    let mut options = vec!["rbind"];
+    if let Some(given) = parts.next() {
+        options.extend(given.split(','));
+    }
+    json!({ "source": source, "destination": destination, "type": "bind", "options": options })
 }
 
 /// Returns the name of a capability as an OCI spec writes it.

@@ -40,12 +40,13 @@ impl Container {
         let group = sidecar::lent();
         let names = owner_ids(group.as_deref());
         if self.engine == Engine::Docker {
-            group.as_deref().into_iter().for_each(sidecar::clear_v1);
-            return if self.is_runtime_installed() {
-                self.clean_up_docker(&names).await
-            } else {
-                Ok(())
-            };
+            if let Some(group) = &group {
+                sidecar::clear_v1(group);
+            }
+            if !self.is_runtime_installed() {
+                return Ok(());
+            }
+            return self.clean_up_docker(&names).await;
         }
 
         let found = match self.is_removable(&names).await {
@@ -95,7 +96,7 @@ impl Container {
             Engine::Crun | Engine::Runc => self.runtime_command(&["delete", "--force"]),
         };
         // podman does not delete the container from its OCI runtime if the monitor was killed.
-        let runtimes = match self.engine {
+        let delete_command = match self.engine {
             Engine::Podman => {
                 let query = self.runtime_command(&[
                     "container",
@@ -109,7 +110,7 @@ impl Container {
         with_retries(|| query_if_exists(&command))
             .await
             .map_err(|why| self.failure("remove", &why))?;
-        if let Some(command) = runtimes {
+        if let Some(command) = delete_command {
             let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
             // The OCI runtime may not know the container, so errors are ignored.
             let _ = sidecar::asked(&command).await;

@@ -35,10 +35,9 @@ impl Container {
         if notifies || std::env::var_os("WATCHDOG_USEC").is_some() {
             own.extend(notify_socket_options());
         }
-        own.push(format!(
-            "--label={OWNER_LABEL}={}",
-            owner_id(group.filter(|_| !self.is_reused()))
-        ));
+        // A container that is reused outlasts the cgroup.
+        let owner = if self.is_reused() { owner_id(None) } else { owner_id(group) };
+        own.push(format!("--label={OWNER_LABEL}={owner}"));
 
         let given = RunArguments::parse(words);
         let words = words.iter().cloned();
@@ -65,13 +64,11 @@ impl Container {
             } else {
                 ["--detach", "--log-driver=passthrough"]
             };
-            own.extend(
-                output
-                    .into_iter()
-                    .chain(["--sdnotify=ignore", "--cgroups=no-conmon"])
-                    .map(str::to_owned),
-            );
-            own.extend(group.map(|group| format!("--cgroup-parent={group}")));
+            own.extend(output.map(str::to_owned));
+            own.extend(["--sdnotify=ignore", "--cgroups=no-conmon"].map(str::to_owned));
+            if let Some(group) = group {
+                own.push(format!("--cgroup-parent={group}"));
+            }
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
                 // podman's default is 2048. Where it cannot use the pids controller, asking for any
                 // limit would fail.
@@ -140,18 +137,21 @@ fn ulimit_options(engine: Engine) -> Vec<String> {
         ("memlock", Resource::RLIMIT_MEMLOCK),
         ("stack", Resource::RLIMIT_STACK),
     ];
-    let given = [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)];
-    let passed = PASSED.iter().copied().filter(|_| engine == Engine::Docker);
+    let mut resources =
+        vec![("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)];
+    if engine == Engine::Docker {
+        resources.extend(PASSED);
+    }
     let written =
         |limit: u64| if limit == RLIM_INFINITY { "-1".to_owned() } else { limit.to_string() };
     // podman lowers its own `nproc` limit to `pid_max`, and a container cannot exceed that.
-    let numbers = fs::read_to_string("/proc/sys/kernel/pid_max")
+    let pid_max = fs::read_to_string("/proc/sys/kernel/pid_max")
         .ok()
         .and_then(|text| text.trim().parse().ok());
-    let both = given.into_iter().chain(passed).filter_map(|(name, resource)| {
+    let options = resources.into_iter().filter_map(|(name, resource)| {
         let (soft, hard) = getrlimit(resource).ok()?;
-        let most = numbers.filter(|_| name == "nproc").unwrap_or(RLIM_INFINITY);
+        let most = if name == "nproc" { pid_max.unwrap_or(RLIM_INFINITY) } else { RLIM_INFINITY };
         Some(format!("--ulimit={name}={}:{}", written(soft.min(most)), written(hard.min(most))))
     });
-    both.collect()
+    options.collect()
 }

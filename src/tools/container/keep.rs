@@ -149,11 +149,8 @@ impl Container {
     /// as part of this service.
     async fn require_network_owner(&self, run: &RunArguments) -> Result<(), String> {
         let Some(other) = network_owner(run) else { return Ok(()) };
-        match self
-            .query(&["container", "inspect", "--format={{.State.Running}}", other])
-            .await?
-            .trim()
-        {
+        let query = ["container", "inspect", "--format={{.State.Running}}", other];
+        match self.query(&query).await?.trim() {
             "true" => Ok(()),
             _ => Err(format!("it shares the network of {other}, which is not running")),
         }
@@ -180,9 +177,9 @@ impl Container {
             return Ok(false);
         }
         let previous = self.inspect_saved_image("print (len .RootFS.Layers) \" \" .ID").await?;
-        let too_deep = previous.as_deref().and_then(|text| text.split_once(' '));
-        let too_deep =
-            too_deep.filter(|(layers, _)| layers.parse::<usize>().is_ok_and(|n| n >= MAX_LAYERS));
+        let layers_and_id = previous.as_deref().and_then(|text| text.split_once(' '));
+        let too_deep = layers_and_id
+            .filter(|(layers, _)| layers.parse::<usize>().is_ok_and(|n| n >= MAX_LAYERS));
         let squash = format!("--squash={}", too_deep.is_some());
         self.query(&["commit", "--quiet", &squash, &self.name, &self.saved_image()]).await?;
         self.remove().await.map_err(|failure| failure.to_string())?;
@@ -258,8 +255,9 @@ impl Container {
     /// Resolves when the container whose network this one shares has exited, and returns its name.
     /// Its next run has a new network.
     pub(super) async fn network_lost(&self, run: &RunArguments) -> String {
-        let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) else {
-            return std::future::pending().await;
+        let other = match network_owner(run) {
+            Some(other) if self.keep.is_some() => other,
+            _ => return std::future::pending().await,
         };
         // podman cannot restart the other container until this one has stopped, so a failed query
         // must not end the watch.

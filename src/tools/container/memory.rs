@@ -11,8 +11,10 @@ use crate::util::values::timestamps;
 
 /// Tells the service manager about the kill.
 pub(super) fn report() {
-    // The exit is reported in any case, and only its cause would be missing.
-    let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={OUT_OF_MEMORY}")));
+    if let Some(manager) = Manager::find() {
+        // The exit is reported in any case, and only its cause would be missing.
+        let _ = manager.tell(&format!("BUSERROR={OUT_OF_MEMORY}"));
+    }
 }
 
 /// Returns a future that resolves when the first process has exited, to whether there was a kill.

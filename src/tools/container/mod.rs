@@ -131,11 +131,13 @@ fn parse_runtime(name: &str) -> Result<Engine, String> {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
-    let Some(name) = args.name.or_else(|| (!path.is_empty()).then(|| name_of(&path))) else {
-        return Failure::usage(
-            "cannot identify the container: neither --name nor WOODWARD_PATH is set",
-        )
-        .report();
+    let name = match args.name {
+        Some(name) => name,
+        None if !path.is_empty() => name_of(&path),
+        None => {
+            let message = "cannot identify the container: neither --name nor WOODWARD_PATH is set";
+            return Failure::usage(message).report();
+        }
     };
     let has_tty = !args.exec
         && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
@@ -160,8 +162,12 @@ pub fn run(args: Args) -> ExitCode {
 
         let mut words = vec!["exec"];
         // crun and runc always pass on standard input.
-        words.extend((is_for_operator && !args.engine.is_runtime()).then_some("--interactive"));
-        words.extend(args.tty.then_some("--tty"));
+        if is_for_operator && !args.engine.is_runtime() {
+            words.push("--interactive");
+        }
+        if args.tty {
+            words.push("--tty");
+        }
         let command: Vec<OsString> = container
             .runtime_command(&words)
             .into_iter()
@@ -194,9 +200,8 @@ pub fn run(args: Args) -> ExitCode {
         if args.end {
             container.clean_up().await.map(|()| UnitExit::Success)
         } else {
-            container
-                .supervise(&args.words, args.shutdown.map(|time| (args.stop_signal as i32, time)))
-                .await
+            let deadline = args.shutdown.map(|time| (args.stop_signal as i32, time));
+            container.supervise(&args.words, deadline).await
         }
     });
     // Do not wait for the thread that is blocked waiting for signals.

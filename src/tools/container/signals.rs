@@ -47,7 +47,9 @@ pub(super) fn receive_signals(deadline: Option<(i32, Duration)>) -> nix::Result<
                 Ok(None) | Err(Errno::EINTR) => continue,
                 Err(_) => break,
             };
-            if let Some((_, time)) = deadline.filter(|(stop, _)| signal == *stop) {
+            if let Some((stop, time)) = deadline
+                && signal == stop
+            {
                 runtime.spawn(boxed(async move {
                     tokio::time::sleep(time).await;
                     exit_by_signal(Signal::SIGKILL as i32)

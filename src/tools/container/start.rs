@@ -131,9 +131,10 @@ impl Container {
                     let by_engine = code == EXIT_NOT_STARTED || self.engine.is_runtime();
                     if by_engine
                         && early.is_empty()
-                        && std::mem::take(&mut may_retry)
+                        && may_retry
                         && self.remove_old_container(group).await?
                     {
+                        may_retry = false;
                         continue;
                     }
                     ControlFlow::Break(decode_exit_code(i32::from(code)))
@@ -206,15 +207,17 @@ impl Container {
                     });
                 }
                 () = &mut running => return Ok(StartOutcome::Attached),
-                Some(signal) = signals.recv() => match signal {
-                    _ if signal >= SIGRTMIN || has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
-                    // Do not forward the signal. crun would exit as if another container had the
-                    // same name, and runc would swallow it.
-                    _ if is_stop_request(signal) && self.engine.is_runtime() => {
+                Some(signal) = signals.recv() => {
+                    if signal >= SIGRTMIN || has_exited(pid) || self.monitor_pid().is_some() {
+                        early.push_back(signal);
+                    } else if is_stop_request(signal) && self.engine.is_runtime() {
+                        // Do not forward the signal. crun would exit as if another container had
+                        // the same name, and runc would swallow it.
                         return Ok(StartOutcome::Stopped(signal));
+                    } else {
+                        send(pid.as_raw(), signal);
                     }
-                    _ => send(pid.as_raw(), signal),
-                },
+                }
             }
         }
     }

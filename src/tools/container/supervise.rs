@@ -73,7 +73,9 @@ impl Container {
         let killed = memory::watch(first, announce(Some(first)));
         tokio::pin!(killed);
         let mut is_watching = true;
-        if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
+        if let Some(manager) = Manager::find()
+            && !notifies_readiness(&words)
+        {
             manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
 

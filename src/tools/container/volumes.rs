@@ -71,19 +71,22 @@ impl Container {
     ) -> Result<Vec<String>, String> {
         let mut run = RunArguments::parse(arguments);
         let mut mounted = run.name_anonymous_volumes(&self.name);
-        let mut declared = match run.rest.first().filter(|_| run.last("--rootfs").is_none()) {
-            Some(image) => self.image_volumes(image, &run).await?,
-            None => BTreeSet::new(),
+        let mut declared = match run.rest.first() {
+            Some(image) if run.last("--rootfs").is_none() => {
+                self.image_volumes(image, &run).await?
+            }
+            _ => BTreeSet::new(),
         };
         if run.last("--image-volume").is_some_and(|mode| matches!(mode, "ignore" | "tmpfs")) {
             declared.clear();
         }
-        for other in run.values("--volumes-from").filter(|_| !declared.is_empty()) {
-            let other = other.split(':').next().unwrap_or(other);
-            let format = "--format={{range .Mounts}}{{println .Destination}}{{end}}";
-            mounted.extend(
-                self.query(&["container", "inspect", format, other]).await?.lines().map(normalize),
-            );
+        if !declared.is_empty() {
+            for other in run.values("--volumes-from") {
+                let other = other.split(':').next().unwrap_or(other);
+                let format = "--format={{range .Mounts}}{{println .Destination}}{{end}}";
+                let mounts = self.query(&["container", "inspect", format, other]).await?;
+                mounted.extend(mounts.lines().map(normalize));
+            }
         }
         let added = declared.difference(&mounted).map(|path| named_mount(&self.name, path));
         run.options.extend(added);
@@ -217,9 +220,10 @@ impl RunOption {
     }
 
     fn argument(&self) -> String {
-        self.value
-            .as_ref()
-            .map_or_else(|| self.name.clone(), |value| format!("{}={value}", self.name))
+        match &self.value {
+            Some(value) => format!("{}={value}", self.name),
+            None => self.name.clone(),
+        }
     }
 }
 

@@ -70,7 +70,9 @@ pub(crate) fn fork_and_wait(
     let wait = WaitMonitor::start("bring everything up", timeout);
     wait.waiting_for_paths(&places.socket, Vec::new());
     let (plans, warnings) = check();
-    warnings.iter().for_each(report::print_stderr);
+    for warning in &warnings {
+        report::print_stderr(warning);
+    }
     diagnosis.expect(plans);
     let log = Log { path: &path, before, shown: &warnings };
     let outcome = wait_and_report(Pid::from_raw(pid), places, &log, &mut diagnosis, &wait);
@@ -97,8 +99,12 @@ pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std
             Err(error) => Err((path, error)),
         }
     };
-    let beside = places.history.as_ref().and_then(|history| open(history).ok());
-    beside.map_or_else(|| open(&places.run), Ok)
+    if let Some(history) = &places.history
+        && let Ok(opened) = open(history)
+    {
+        return Ok(opened);
+    }
+    open(&places.run)
 }
 
 /// Waits until everything at and below `paths` is up, or will not come up.
@@ -121,7 +127,10 @@ pub(crate) fn wait_until_up(
     if ended.is_none() && !found.as_ref().is_ok_and(|found| found.up.up) {
         Client::pause(EXIT_TIME);
     }
-    ended.or_else(end).map_or(Ok(found), Err)
+    match ended.or_else(end) {
+        Some(code) => Err(code),
+        None => Ok(found),
+    }
 }
 
 /// Waits until everything is up, something will not come up, or woodward has exited, and reports
@@ -180,10 +189,12 @@ fn wait_and_report(
             Err(failure)
         }
         (None, Ok(is_certain)) => {
-            let up = match (report_crashes(&target, began), is_certain) {
-                (true, _) => "everything is running now, but not without a failure",
-                (false, true) => "everything is up",
-                (false, false) => "everything has started",
+            let up = if report_crashes(&target, began) {
+                "everything is running now, but not without a failure"
+            } else if is_certain {
+                "everything is up"
+            } else {
+                "everything has started"
             };
             report::print(&format!("{up}; {runs}"));
             Ok(Code::Done)
@@ -276,10 +287,11 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
     let output = String::from_utf8_lossy(
         output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default(),
     );
-    let news = shown
-        .iter()
-        .fold(output.to_string(), |text, warning| text.replacen(&format!("{warning}\n"), "", 1));
-    let lines: Vec<&str> = news.lines().collect();
+    let mut unseen = output.to_string();
+    for warning in shown {
+        unseen = unseen.replacen(&format!("{warning}\n"), "", 1);
+    }
+    let lines: Vec<&str> = unseen.lines().collect();
 
     if lines.len() > MAX_LOG_LINES {
         report::print_stderr(format_args!("... ({})", log.display()));
@@ -313,9 +325,10 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
 /// Removes the timestamp from a line of the log. It adds nothing to a line that was written a
 /// moment ago.
 fn without_timestamp(line: &str) -> &str {
-    line.split_once(' ')
-        .filter(|(first, _)| from_rfc3339(first).is_some())
-        .map_or(line, |(_, rest)| rest)
+    match line.split_once(' ') {
+        Some((first, rest)) if from_rfc3339(first).is_some() => rest,
+        _ => line,
+    }
 }
 
 /// Returns the exit code of the child process, or `None` if it is still running.

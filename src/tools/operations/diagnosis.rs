@@ -48,7 +48,7 @@ pub(super) struct Diagnosis {
     /// When the start began, in milliseconds since 1970.
     began: u64,
     ports: PortCheck,
-    last_look: Time,
+    last_examined: Time,
     /// The services whose failure has been explained, in that order.
     explained: Vec<String>,
     /// The services that a likely cause has been named for.
@@ -65,7 +65,7 @@ impl Diagnosis {
             plans: Vec::new(),
             began: clock::wall(),
             ports: if is_fresh { PortCheck::before_start() } else { PortCheck::default() },
-            last_look: clock::now(),
+            last_examined: clock::now(),
             explained: Vec::new(),
             advised: HashSet::new(),
         }
@@ -79,7 +79,7 @@ impl Diagnosis {
     /// Reports what holds up a slow start. A start can take minutes to fail, or be retried for
     /// ever.
     pub(super) fn while_waiting(&mut self, target: &Target) {
-        if clock::now() < self.last_look + SLOW {
+        if clock::now() < self.last_examined + SLOW {
             return;
         }
 
@@ -119,7 +119,7 @@ impl Diagnosis {
                 print_stderr(format_args!("warning: {text}"));
             }
         }
-        self.last_look = clock::now();
+        self.last_examined = clock::now();
     }
 
     /// Prints the cause and the last lines of each service that has failed and has not recovered.
@@ -154,17 +154,19 @@ impl Diagnosis {
             ) || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
             let advice = match self.taken_port(path, &[]) {
                 Some(port) => Some(format!("{port}\nhint: {PORT_HINT}")),
-                None => (self.awaited_line(path).filter(|_| is_late))
+                None if is_late => self
+                    .awaited_line(path)
                     .and_then(|awaited| {
                         sign_of_buffering(awaited, &lines, stop.map(|fact| fact.at))
                     })
                     .map(|sign| format!("{sign}\nhint: {BUFFER_HINT}")),
+                None => None,
             };
-            text.extend(
-                advice
-                    .filter(|_| self.advised.insert(path.clone()))
-                    .map(|advice| format!("\n{advice}")),
-            );
+            if let Some(advice) = advice
+                && self.advised.insert(path.clone())
+            {
+                text += &format!("\n{advice}");
+            }
             print_stderr(text);
         }
     }
@@ -207,13 +209,14 @@ impl Diagnosis {
                 rows.iter().filter(|row| row.state == State::Up && row.pid.is_some()).collect();
             for port in self.ports.taken_ports(&self.probed(up.iter().copied()), |_| true) {
                 let row = up.iter().find(|row| row.path == port.service.path);
-                if let Some(why) =
-                    port.failure(row.and_then(|row| output(target, row)).unwrap_or_default().iter())
-                {
+                let lines = row.and_then(|row| output(target, row)).unwrap_or_default();
+                if let Some(why) = port.failure(lines.iter()) {
                     return Err(Failure::new(Code::Failed, format!("not everything is up: {why}"))
                         .hint(PORT_HINT));
                 }
-                doubts.extend((!port.may_be_forwarded).then_some(port));
+                if !port.may_be_forwarded {
+                    doubts.push(port);
+                }
             }
 
             if doubts.is_empty() || clock::now() >= end {
@@ -322,22 +325,24 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
         events.iter().enumerate().filter(|(_, fact)| !supervisors.contains(fact.path.as_str()))
     {
         let known = last.get(fact.path.as_str()).and_then(|(_, failure)| *failure);
+        let is_explained = known.is_some_and(|known| known.generation == fact.generation);
         let has_failed = match fact.event_kind() {
             EventKind::StartFailed => true,
             // The event of a failed start says more than that of the exit that follows it.
-            EventKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => {
-                false
-            }
+            EventKind::Ended if is_explained => false,
             // A normal exit is a failure only if the supervisor treats it as one.
             EventKind::Ended if fact.meaning() == Meaning::NormalExit => {
                 normal_exits.insert(&fact.path, fact);
                 false
             }
             EventKind::Restart | EventKind::LimitExceeded | EventKind::Parked => {
-                let is_explained = known.is_some_and(|known| known.generation == fact.generation);
-                let exit = normal_exits.remove(fact.path.as_str()).filter(|_| !is_explained);
-                fact = exit.unwrap_or(fact);
-                exit.is_some()
+                match normal_exits.remove(fact.path.as_str()) {
+                    Some(exit) if !is_explained => {
+                        fact = exit;
+                        true
+                    }
+                    _ => false,
+                }
             }
             EventKind::Ended => fact.is_failure(),
             _ => false,
@@ -345,10 +350,10 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
 
         if has_failed {
             last.entry(&fact.path).or_insert((at, None)).1 = Some(fact);
-        } else if let (EventKind::Ready | EventKind::Done, Some(entry)) =
-            (fact.event_kind(), last.get_mut(fact.path.as_str()))
+        } else if matches!(fact.event_kind(), EventKind::Ready | EventKind::Done)
+            && let Some((_, failure)) = last.get_mut(fact.path.as_str())
         {
-            entry.1 = None;
+            *failure = None;
         }
     }
 

@@ -237,7 +237,7 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
         found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }
     found.up.up = found.up.missing.is_empty();
-    fail_if_unknown(found, client.silent().filter(|_| paths.is_empty()))
+    if paths.is_empty() { fail_if_unknown(found, client.silent()) } else { Ok(found) }
 }
 
 /// Returns the error of a `silent` daemon if everything else is up, because the result is then

@@ -101,7 +101,10 @@ pub(crate) fn stream(
         }
         if empty_responses >= MAX_EMPTY_RESPONSES || !is_known_to_next_daemon(client, endpoint, id)
         {
-            break first_refusal.map_or(result, Err);
+            break match first_refusal {
+                Some(refusal) => Err(refusal),
+                None => result,
+            };
         }
         route = routes::follow_wait(id);
     };
@@ -144,9 +147,12 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
 pub(crate) fn cancel_on_interrupt(socket: &Path, wait: Cancellable) {
     if std::env::var_os(client::REQUESTER_VARIABLE).is_some() {
-        let lines =
-            wait.ids().iter().map(|id| OwnWait { socket: socket.to_owned(), id: id.clone() });
-        lines.filter_map(|line| serde_json::to_string(&line).ok()).for_each(print_stderr);
+        for id in wait.ids() {
+            let own = OwnWait { socket: socket.to_owned(), id: id.clone() };
+            if let Ok(line) = serde_json::to_string(&own) {
+                print_stderr(line);
+            }
+        }
     }
 
     *OWN_WAIT.locked() = Some((socket.to_owned(), wait));
@@ -191,7 +197,11 @@ fn cancel_at_signal(signals: SignalPipe) {
         match result {
             Some(Ok(())) => print_stderr("the operation was cancelled"),
             Some(Err(failure)) => print_stderr(failure.render()),
-            None => INTERRUPT_TEXT.locked().iter().for_each(print_stderr),
+            None => {
+                if let Some(text) = &*INTERRUPT_TEXT.locked() {
+                    print_stderr(text);
+                }
+            }
         }
         // If the signal is ignored, the command goes on to report the outcome.
         let _ = Signal::try_from(i32::from(number)).and_then(raise);

@@ -75,7 +75,6 @@ pub(crate) fn shut_down_with_progress(
     request: &Request<'_>,
     wait: Option<&WaitMonitor>,
 ) -> Result<(), Failure> {
-    let no_wait = request.no_wait;
     let trees = endpoint.daemon.trees.join(", ");
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
     // The exit of PID 1 would kill this command, so its daemon stands in for it.
@@ -94,98 +93,28 @@ pub(crate) fn shut_down_with_progress(
         warn_about_work(&rows, &endpoint.daemon.trees);
     }
 
-    let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
-    let route =
-        routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
-    let mut begun = false;
-    let mut unwritten = Vec::new();
-    let mut failed_unmount = None;
-    let mut containers = BTreeMap::new();
-    wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-    let streamed = own_wait::send(client, endpoint, route, |text| {
-        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-        match &step {
-            Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),
-            Step::Fact(fact) if is_before_shutdown(fact) && request.when_idle && !begun => {
-                follow_wait(fact, endpoint, wait);
-            }
-            _ if begun => {}
-            _ => {
-                begun = true;
-                own_wait::forget();
-                wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-            }
-        }
-        if no_wait {
-            // The shutdown has begun, so abort the stream instead of waiting for the rest.
-            return Err(ApiError::new(0, ""));
-        }
-
-        if let Step::Fact(fact) = &step {
-            request.cut.note(fact);
-            services.note(fact);
-            if request.requires_cleanup && fact.marks().unmount {
-                failed_unmount.get_or_insert_with(|| printable(&fact.text).into_owned());
-            }
-            if request.requires_cleanup
-                && let Some(name) = fact.marks().container
-            {
-                containers.insert(printable(name).into_owned(), printable(&fact.text).into_owned());
-            }
-        }
-        if let Step::Fact(fact) = &step
-            && fact.marks().at_exit
-        {
-            unwritten.push(printable(&fact.text).into_owned());
-        }
-        report::print(&if request.json {
-            format!("{text}\n")
-        } else {
-            printer.step(&step, clock::wall())
-        });
-        Ok(())
-    });
-    own_wait::forget();
-
-    // A daemon that is replaced while the shutdown waits closes the stream, and the services keep
-    // running.
-    let streamed = match streamed {
-        Ok(()) if request.when_idle && !begun => {
-            let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
-            Err(ApiError::with_code(Code::TryAgain, lost).hint("repeat the command"))
-        }
-        streamed => streamed,
-    };
-
-    if no_wait && begun {
+    let mut progress = ShutdownProgress::default();
+    let streamed = follow_shutdown(client, endpoint, request, wait, &mut services, &mut progress);
+    let ShutdownProgress { has_begun, unwritten, failed_unmount, containers } = progress;
+    if request.no_wait && has_begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());
     }
-
     for text in &unwritten {
         print_stderr(format_args!("warning: {text}"));
     }
-    wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
 
+    if let Some(wait) = wait {
+        wait.waiting_for(format!("woodward to exit (pid {keeper})"));
+    }
     // The stream may break off when the daemon exits. An error before the first message is a
     // refusal, unless woodward has exited because there was nothing to stop.
-    if let (Err(problem), false) = (streamed, begun)
-        && !(problem.code == Code::TryAgain.number()
-            && attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| has_exited()))
+    let exits_soon = || attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| has_exited());
+    if let Err(problem) = streamed
+        && !has_begun
+        && !(problem.code == Code::TryAgain.number() && exits_soon())
     {
-        let failure = Failure::from(problem);
-        let Some((unit, _)) =
-            unit.filter(|_| failure.code == Code::NotPermitted && geteuid().is_root())
-        else {
-            return Err(failure);
-        };
-        // The daemon is not permitted to stop its unit, but this process runs as root and is.
-        systemctl(unit.systemctl_args(&["stop"])).map_err(|why| {
-            Failure::new(Code::Failed, format!("cannot stop {unit}: {why}"))
-                .hint(unit.command("stop"))
-        })?;
-        request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
-        return Ok(());
+        return stop_unit_instead(problem.into(), unit.map(|(unit, _)| unit), request);
     }
 
     while !has_exited() {
@@ -193,8 +122,12 @@ pub(crate) fn shut_down_with_progress(
     }
     let mut stopped_unit = None;
     if let Some((unit, restarts)) = unit {
-        wait.inspect(|wait| wait.waiting_for(format!("systemd to stop {unit}")));
-        stopped_unit = wait_for_unit_stop(&unit, restarts)?.then_some(unit);
+        if let Some(wait) = wait {
+            wait.waiting_for(format!("systemd to stop {unit}"));
+        }
+        if wait_for_unit_stop(&unit, restarts)? {
+            stopped_unit = Some(unit);
+        }
     }
 
     if !is_in_container {
@@ -219,6 +152,112 @@ pub(crate) fn shut_down_with_progress(
     }
 }
 
+/// What the daemon has reported about a shutdown.
+#[derive(Default)]
+struct ShutdownProgress {
+    /// Whether the shutdown has been accepted, and no longer waits for busy services.
+    has_begun: bool,
+    /// The warnings about what the daemon could not write before its exit.
+    unwritten: Vec<String>,
+    failed_unmount: Option<String>,
+    /// The containers that may still be running, each with a clause that describes it.
+    containers: BTreeMap<String, String>,
+}
+
+impl ShutdownProgress {
+    fn note(&mut self, fact: &FactLine, requires_cleanup: bool) {
+        let text = || printable(&fact.text).into_owned();
+        if requires_cleanup && fact.marks().unmount {
+            self.failed_unmount.get_or_insert_with(text);
+        }
+        if requires_cleanup && let Some(name) = fact.marks().container {
+            self.containers.insert(printable(name).into_owned(), text());
+        }
+        if fact.marks().at_exit {
+            self.unwritten.push(text());
+        }
+    }
+}
+
+/// Requests the shutdown, and prints its steps until the daemon closes the stream.
+fn follow_shutdown(
+    client: &Client,
+    endpoint: &Endpoint,
+    request: &Request<'_>,
+    wait: Option<&WaitMonitor>,
+    services: &mut Processes,
+    progress: &mut ShutdownProgress,
+) -> Result<(), ApiError> {
+    let trees = endpoint.daemon.trees.join(", ");
+    let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
+    let route =
+        routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
+    let wait_for_all_services = || {
+        if let Some(wait) = wait {
+            wait.waiting_for_paths(&endpoint.socket, Vec::new());
+        }
+    };
+
+    wait_for_all_services();
+    let streamed = own_wait::send(client, endpoint, route, |text| {
+        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+        match &step {
+            Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),
+            _ if progress.has_begun => {}
+            Step::Fact(fact) if is_before_shutdown(fact) && request.when_idle => {
+                follow_wait(fact, endpoint, wait);
+            }
+            _ => {
+                progress.has_begun = true;
+                own_wait::forget();
+                wait_for_all_services();
+            }
+        }
+        if request.no_wait {
+            // The shutdown has begun, so abort the stream instead of waiting for the rest.
+            return Err(ApiError::new(0, ""));
+        }
+        if let Step::Fact(fact) = &step {
+            request.cut.note(fact);
+            services.note(fact);
+            progress.note(fact, request.requires_cleanup);
+        }
+        if request.json {
+            report::print(&format!("{text}\n"));
+        } else {
+            report::print(&printer.step(&step, clock::wall()));
+        }
+        Ok(())
+    });
+    own_wait::forget();
+
+    // A daemon that is replaced while the shutdown waits closes the stream, and the services keep
+    // running.
+    if streamed.is_ok() && request.when_idle && !progress.has_begun {
+        let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
+        return Err(ApiError::with_code(Code::TryAgain, lost).hint("repeat the command"));
+    }
+    streamed
+}
+
+/// Stops the unit of a daemon that is not permitted to do that itself, if this process runs as
+/// root. Otherwise it returns the daemon's `refusal`.
+fn stop_unit_instead(
+    refusal: Failure,
+    unit: Option<Unit>,
+    request: &Request<'_>,
+) -> Result<(), Failure> {
+    let Some(unit) = unit else { return Err(refusal) };
+    if refusal.code != Code::NotPermitted || !geteuid().is_root() {
+        return Err(refusal);
+    }
+    systemctl(unit.systemctl_args(&["stop"])).map_err(|why| {
+        Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")).hint(unit.command("stop"))
+    })?;
+    request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
+    Ok(())
+}
+
 /// Says which work is under way, and is about to be cut short.
 fn warn_about_work(rows: &[ChildState], trees: &[String]) {
     let work = WorkAtRisk::find(rows, &trees.iter().map(String::as_str).collect(), false);
@@ -239,12 +278,16 @@ fn is_before_shutdown(fact: &FactLine) -> bool {
 
 /// Makes Ctrl-C and `--timeout` cancel the wait that an event announces.
 fn follow_wait(fact: &FactLine, endpoint: &Endpoint, wait: Option<&WaitMonitor>) {
-    if let Some(id) = fact.marks().wait.filter(|_| fact.has_kind(EventKind::Deferred)) {
+    if let Some(id) = fact.marks().wait
+        && fact.has_kind(EventKind::Deferred)
+    {
         own_wait::cancel_on_interrupt(
             &endpoint.socket,
             own_wait::Cancellable::Reported(id.to_owned()),
         );
-        wait.inspect(|wait| wait.waiting_for(format!("{}, which is busy", fact.path)));
+        if let Some(wait) = wait {
+            wait.waiting_for(format!("{}, which is busy", fact.path));
+        }
     }
 }
 

@@ -64,14 +64,17 @@ pub(crate) fn wait(
                     "cannot wait: lost the connection to the daemon",
                 )
             };
-            match serde_json::from_str(&line.ok_or_else(lost)??)
-                .map_err(|error| invalid_response(&error))?
-            {
+            let text = line.ok_or_else(lost)??;
+            match serde_json::from_str(&text).map_err(|error| invalid_response(&error))? {
                 Step::Outcome { path, problem: Some(problem), .. } => {
                     return Ok(Waited::Failed(path, problem));
                 }
                 Step::Outcome { .. } => unanswered -= 1,
-                step => _ = monitor.inspect(|monitor| monitor.note(&step)),
+                step => {
+                    if let Some(monitor) = monitor {
+                        monitor.note(&step);
+                    }
+                }
             }
         }
 

@@ -37,10 +37,12 @@ impl WaitMessages {
     }
 
     fn is_due(&mut self, awaited: &str, is_explained: bool) -> bool {
-        let needed = match (self.has_mentioned_any, is_explained) {
-            (true, _) => LATER_WAIT,
-            (false, true) => FIRST_WAIT,
-            (false, false) => UNEXPLAINED_WAIT,
+        let needed = if self.has_mentioned_any {
+            LATER_WAIT
+        } else if is_explained {
+            FIRST_WAIT
+        } else {
+            UNEXPLAINED_WAIT
         };
 
         let found = self.found.entry(awaited.to_owned()).or_insert(Some(0));

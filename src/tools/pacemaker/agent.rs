@@ -273,12 +273,12 @@ impl Agent {
             }
 
             // The keeper replaces a daemon that has just died, so wait for the new one.
-            let patience = match self.keeper_pid(&host) {
+            let timeout = match self.keeper_pid(&host) {
                 Some(_) => MAX_DAEMON_ABSENCE,
                 None if self.is_exit_reason_pending(&host) => HOST_REPORT_TIMEOUT,
                 None => Duration::ZERO,
             };
-            if clock::now() >= begun + patience {
+            if clock::now() >= begun + timeout {
                 break;
             }
             Client::pause(POLL_INTERVAL);
@@ -320,7 +320,8 @@ impl Agent {
         let running = Target::any().client().is_ok_and(|client| self.daemon(&client).is_some());
         let mut child = None;
         if !running {
-            let _ = (fs::remove_file(&gave_up), fs::remove_file(&stopping));
+            let _ = fs::remove_file(&gave_up);
+            let _ = fs::remove_file(&stopping);
             let _ = fs::remove_file(self.marker_file(&host, "told"));
             let places = host
                 .places(&plan.tree.id, None, None)
@@ -365,7 +366,7 @@ impl Agent {
 
         // If the tree gave up during the start, the host process leaves it to this action to report
         // that.
-        let why = fs::read_to_string(&gave_up).ok().filter(|_| !running);
+        let why = if running { None } else { fs::read_to_string(&gave_up).ok() };
         if why.is_some() {
             let _ = fs::write(self.marker_file(&host, "told"), "");
         }
@@ -397,11 +398,13 @@ impl Agent {
         let Some(within) = action_timeout() else { return self.shut_down_and_sweep() };
         let (sender, receiver) = mpsc::channel();
         let agent = self.clone();
-        // The receiver is gone after a timeout, so a send error is ignored.
-        std::thread::spawn(move || drop(sender.send(agent.shut_down_and_sweep())));
-        let patience = within.saturating_sub(STOP_REPORT_MARGIN).max(within / 2);
+        std::thread::spawn(move || {
+            // The receiver is gone after a timeout, so a send error is ignored.
+            let _ = sender.send(agent.shut_down_and_sweep());
+        });
+        let timeout = within.saturating_sub(STOP_REPORT_MARGIN).max(within / 2);
         receiver
-            .recv_timeout(patience)
+            .recv_timeout(timeout)
             .unwrap_or_else(|_| Err((OcfCode::Generic, self.describe_stuck_stop())))
     }
 
@@ -415,16 +418,10 @@ impl Agent {
         let is_left = |status: &Status<'_>| {
             status.row.kind != Kind::Supervisor && status.row.state == State::Stopping
         };
-        rows.iter().flat_map(Report::iter).find(is_left).map_or(
-            format!("{} does not stop", self.id),
-            |status| {
-                format!(
-                    "{} does not stop: {}",
-                    status.row.path,
-                    page::describe_state(status, now, zone)
-                )
-            },
-        )
+        let Some(status) = rows.iter().flat_map(Report::iter).find(is_left) else {
+            return format!("{} does not stop", self.id);
+        };
+        format!("{} does not stop: {}", status.row.path, page::describe_state(status, now, zone))
     }
 
     fn shut_down_and_sweep(&self) -> Outcome {
@@ -464,7 +461,8 @@ impl Agent {
             sweep::terminate_leftovers(state, Duration::from_secs(10)).map_err(failed)?;
             kill_containers(&StartedContainers::in_run_state(state))?;
         }
-        let _ = (fs::remove_file(&gave_up), fs::remove_file(self.started_id_file(&host)));
+        let _ = fs::remove_file(&gave_up);
+        let _ = fs::remove_file(self.started_id_file(&host));
         Ok(())
     }
 

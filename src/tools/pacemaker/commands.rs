@@ -20,7 +20,10 @@ pub fn run_command(
     let text = |name: &str| get(name).unwrap_or_default();
     let group = text("group");
     let node = get("node");
-    let settled = || timeout.map_or(Ok(()), wait_until_idle);
+    let settled = || match timeout {
+        Some(timeout) => wait_until_idle(timeout),
+        None => Ok(()),
+    };
     let attribute = |words: &[&str]| run("crm_attribute", words);
     let resource = |action: &str, more: &[&str]| {
         run("crm_resource", &[&[action, "--resource", group.as_str()][..], more].concat())

@@ -180,8 +180,9 @@ impl Config {
         }
 
         for node in &nodes {
-            let agent = failover.agents.iter().find(|agent| agent.fences(node));
-            self.fences.extend(agent.map(|agent| stonith_resource(node, agent)));
+            if let Some(agent) = failover.agents.iter().find(|agent| agent.fences(node)) {
+                self.fences.push(stonith_resource(node, agent));
+            }
         }
 
         self.notes.push(REQUIREMENTS.to_owned());

@@ -12,7 +12,7 @@ use super::AGENT;
 use super::tools::{self, run_tool};
 use crate::control::cluster::condition::is_stopped;
 use crate::control::cluster::status::{
-    Avoided, Candidate, ClusterStatus, Foretold, Node, Part, Seen, Term, Word,
+    Candidate, ClusterStatus, Foretold, Node, Part, Seen, Term, Word,
 };
 use crate::os::clock;
 use crate::util::sort::CollectMap;
@@ -76,8 +76,8 @@ pub(crate) fn add_scores(groups: &mut [Part]) {
             parts.flat_map(|part| &mut part.candidates).filter(|one| one.why_not.is_empty())
         {
             let key = (Some(tree.first_member.as_str()), Some(candidate.node.as_str()));
-            if let Some(score) =
-                scores.get(&key).copied().flatten().filter(|score| score.starts_with('-'))
+            if let Some(Some(score)) = scores.get(&key)
+                && score.starts_with('-')
             {
                 candidate.why_not.push(format!("Pacemaker gives this node the score {score}"));
             }
@@ -245,11 +245,15 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
                 .attribute("name")
                 .map(str::to_owned)
         });
-        let phase = node.as_ref().map(|_| match () {
-            () if roles.iter().all(|role| role == "Started" || role == "Monitoring") => "active",
-            () if roles.iter().any(|role| role == "Stopping") => "stopping",
-            () => "starting",
-        });
+        let phase = if node.is_none() {
+            None
+        } else if roles.iter().all(|role| role == "Started" || role == "Monitoring") {
+            Some("active")
+        } else if roles.iter().any(|role| role == "Stopping") {
+            Some("stopping")
+        } else {
+            Some("starting")
+        };
 
         let is_disabled = resource
             .attribute("target_role")
@@ -269,10 +273,12 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
 }
 
 fn parse_node(node: Element<'_, '_>) -> Node {
-    let state = match () {
-        () if is_true(node, "unclean") => Seen::Silent,
-        () if is_true(node, "online") => Seen::Alive,
-        () => Seen::Absent,
+    let state = if is_true(node, "unclean") {
+        Seen::Silent
+    } else if is_true(node, "online") {
+        Seen::Alive
+    } else {
+        Seen::Absent
     };
     let drained =
         is_true(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
@@ -337,6 +343,8 @@ fn parse_group(
         (None, None) => "Pacemaker is not running it on any node".to_owned(),
     };
 
+    let is_down_on_request = tree.is_disabled && tree.node.is_none();
+    let phase = if is_down_on_request { Some("stopped") } else { tree.phase };
     let candidate = |node: &Node| {
         let mut why_not = Vec::new();
         match node.state {
@@ -346,13 +354,15 @@ fn parse_group(
                 why_not.push("Pacemaker reports it as unclean".to_owned())
             }
         }
-        why_not.extend(node.drained.as_ref().map(|_| "it is drained".to_owned()));
-        why_not.extend(
-            (tree.is_disabled && tree.node.is_none()).then(|| "the group is stopped".to_owned()),
-        );
-        let avoided =
-            gave_up(&node.name).map(|why| Avoided { why: why.clone(), since: 0, left: 0 });
-        why_not.extend(avoided.as_ref().map(|avoided| avoided.why.clone()));
+        if node.drained.is_some() {
+            why_not.push("it is drained".to_owned());
+        }
+        if is_down_on_request {
+            why_not.push("the group is stopped".to_owned());
+        }
+        if let Some(why) = gave_up(&node.name) {
+            why_not.push(why.clone());
+        }
         Candidate { node: node.name.clone(), why_not, avoided: None }
     };
 
@@ -364,10 +374,7 @@ fn parse_group(
         since: started.map_or(0, |(ago, _)| now.saturating_sub(ago)),
         by: None,
         why,
-        phase: (tree.is_disabled && tree.node.is_none())
-            .then_some("stopped")
-            .or(tree.phase)
-            .map(str::to_owned),
+        phase: phase.map(str::to_owned),
         phase_since: started.map(|(ago, _)| now.saturating_sub(ago)),
         start_took: started.map(|(_, took)| took),
         stop_took: None,
@@ -393,12 +400,12 @@ fn last_start(root: Element<'_, '_>, node: &str, resource: &str) -> Option<(u64,
         resource.children().rfind(|operation| operation.attribute("task") == Some("start"))?;
     let took = start.attribute("exec-time")?.trim_end_matches("ms").parse().ok()?;
     // Both timestamps come from the same `crm_mon` output, so they have the same clock and format.
-    let seconds = |text: &str| parse_timestamp(text);
     let now = root
         .descendants()
         .find(|element| element.has_tag_name("last_update"))?
         .attribute("time")?;
-    let ago = seconds(now)?.checked_sub(seconds(start.attribute("last-rc-change")?)?)?;
+    let ago =
+        parse_timestamp(now)?.checked_sub(parse_timestamp(start.attribute("last-rc-change")?)?)?;
     Some((ago * 1000, took))
 }
 

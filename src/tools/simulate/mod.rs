@@ -37,10 +37,10 @@ pub(crate) fn resolve_fault_path(
                 "cannot simulate {}: the tree has no such service",
                 fault.path
             ));
-            let near = resolve::nearest(&fault.path, paths());
-            Err(near
-                .map(|near| failure.clone().hint(format!("did you mean {near}?")))
-                .unwrap_or(failure))
+            match resolve::nearest(&fault.path, paths()) {
+                Some(near) => Err(failure.hint(format!("did you mean {near}?"))),
+                None => Err(failure),
+            }
         }
         ref found => Err(Failure::usage(format!(
             "cannot simulate {}: the name matches several services: {}",
@@ -53,11 +53,11 @@ pub(crate) fn resolve_fault_path(
 
 /// Runs the simulation and returns its output.
 pub(crate) fn run_simulation(plan: &Plan, faults: Vec<SimulatedFault>, json: bool) -> String {
-    let mut telling = Transcript { plan, json, text: String::new(), lines: 0 };
+    let mut transcript = Transcript { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
     let stops =
         faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
-    let mut rests = true;
+    let mut has_settled = true;
 
     let (before, later): (Vec<SimulatedFault>, Vec<SimulatedFault>) = faults
         .into_iter()
@@ -67,44 +67,44 @@ pub(crate) fn run_simulation(plan: &Plan, faults: Vec<SimulatedFault>, json: boo
     }
     world.start();
     if later.first().is_some_and(|fault| fault.at.is_none()) {
-        rests &= world.run_until_settled(None);
+        has_settled &= world.run_until_settled(None);
         world.facts.clear();
-        telling.write_up_count(&world);
+        transcript.write_up_count(&world);
     }
 
     for fault in later {
         let at = match fault.at {
             Some(at) => Time(0) + at,
             None => {
-                rests &= world.run_until_settled(None);
+                has_settled &= world.run_until_settled(None);
                 world.now + PAUSE
             }
         };
         world.run_until_settled(Some(at));
-        telling.write_events(&mut world);
-        if world.ended.is_some() || !rests {
+        transcript.write_events(&mut world);
+        if world.ended.is_some() || !has_settled {
             break;
         }
 
         world.now = world.now.max(at);
         if !world.inject(&fault) {
-            telling.write_line(world.now, &fault.path, "is not running; the fault is skipped");
+            transcript.write_line(world.now, &fault.path, "is not running; the fault is skipped");
         }
-        telling.write_events(&mut world);
+        transcript.write_events(&mut world);
     }
 
-    rests &= world.run_until_settled(None);
-    telling.write_events(&mut world);
-    if stops && rests && world.ended.is_none() {
-        telling.write_up_count(&world);
+    has_settled &= world.run_until_settled(None);
+    transcript.write_events(&mut world);
+    if stops && has_settled && world.ended.is_none() {
+        transcript.write_up_count(&world);
         world.now = world.now + PAUSE;
         world.stop();
-        rests &= world.run_until_settled(None);
-        telling.write_events(&mut world);
+        has_settled &= world.run_until_settled(None);
+        transcript.write_events(&mut world);
     }
 
-    telling.write_outcome(&world, rests, stops);
-    telling.text
+    transcript.write_outcome(&world, has_settled, stops);
+    transcript.text
 }
 
 /// The virtual time between the tree settling and the next fault or stop.
@@ -187,7 +187,7 @@ impl Transcript<'_> {
         );
     }
 
-    fn write_outcome(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
+    fn write_outcome(&mut self, world: &World<'_>, has_settled: bool, stopped: bool) {
         let (up, others) = world.service_states();
         let all = up + others.len();
         if self.json {
@@ -202,7 +202,13 @@ impl Transcript<'_> {
             let state = |state: &State| format!("{state:?}").to_lowercase();
             let not_up: Vec<_> =
                 others.iter().map(|(path, is)| json!({"path": path, "state": state(is)})).collect();
-            let outcome = json!({"what": "outcome", "ended": ended, "settled": rests, "up": up, "not_up": not_up});
+            let outcome = json!({
+                "what": "outcome",
+                "ended": ended,
+                "settled": has_settled,
+                "up": up,
+                "not_up": not_up,
+            });
             let _ = writeln!(self.text, "{outcome}");
             return;
         }
@@ -215,13 +221,17 @@ impl Transcript<'_> {
             Some(TreeEnd::Failover) => "the tree gave up; it would fail over to another node".to_owned(),
             Some(TreeEnd::Reboot) => "the tree gave up; woodward run would exit with 1, and generated systemd units would reboot the host".to_owned(),
             Some(TreeEnd::Essential(_)) => "the essential service exited; nothing is left running".to_owned(),
-            None if !rests => format!("{up} of {all} up; the tree keeps restarting and never settles"),
+            None if !has_settled => {
+                format!("{up} of {all} up; the tree keeps restarting and never settles")
+            }
             None => format!("{up} of {all} up"),
         };
 
         let mut text = format!("now  {text}");
-        for (path, state) in others.iter().filter(|_| world.ended.is_none()) {
-            let _ = write!(text, "; {path} {}", describe_state(*state));
+        if world.ended.is_none() {
+            for (path, state) in &others {
+                let _ = write!(text, "; {path} {}", describe_state(*state));
+            }
         }
         for (n, line) in wrap(&text, WIDTH - 5).iter().enumerate() {
             let line =

@@ -184,8 +184,10 @@ impl<'p> World<'p> {
         self.handle(event);
         let Some((generation, path)) = ready else { return };
         let path = self.engine.path(path);
-        let exit = self.faults.get(&path).and_then(|trouble| trouble.reason.exit());
-        if let Some(exit) = exit.filter(|_| self.consume_fault(&path)) {
+        let exit = self.faults.get(&path).and_then(|pending| pending.reason.exit());
+        if let Some(exit) = exit
+            && self.consume_fault(&path)
+        {
             self.schedule(REPEAT_CRASH_DELAY, Event::Ended { generation, exit });
         }
     }
@@ -245,7 +247,7 @@ impl<'p> World<'p> {
 
     fn simulate_start(&mut self, generation: Gen, path: PathId, key: Key) {
         let path = self.engine.path(path);
-        let reason = self.faults.get(&path).map(|trouble| trouble.reason);
+        let reason = self.faults.get(&path).map(|pending| pending.reason);
         if reason == Some(FaultKind::FailsToStart) && self.consume_fault(&path) {
             return self
                 .schedule(EXEC_DELAY, Event::Failed { generation, why: FailedStart::Error });
@@ -273,25 +275,21 @@ impl<'p> World<'p> {
 
     /// Uses up one occurrence of the service's fault. Returns `false` if there is none.
     fn consume_fault(&mut self, path: &str) -> bool {
-        let Some(trouble) = self.faults.get_mut(path) else { return false };
-        match &mut trouble.remaining {
-            None => true,
-            Some(left) => {
-                *left -= 1;
-                if *left == 0 {
-                    self.faults.remove(path);
-                }
-                true
+        let Some(pending) = self.faults.get_mut(path) else { return false };
+        if let Some(left) = &mut pending.remaining {
+            *left -= 1;
+            if *left == 0 {
+                self.faults.remove(path);
             }
         }
+        true
     }
 
     fn consume_fault_of_kind(&mut self, generation: Gen, reason: FaultKind) -> bool {
-        let path = self.engine.path_of(generation).map(|path| self.engine.path(path));
-        path.is_some_and(|path| {
-            self.faults.get(&path).is_some_and(|trouble| trouble.reason == reason)
-                && self.consume_fault(&path)
-        })
+        let Some(path) = self.engine.path_of(generation) else { return false };
+        let path = self.engine.path(path);
+        self.faults.get(&path).is_some_and(|pending| pending.reason == reason)
+            && self.consume_fault(&path)
     }
 
     fn schedule(&mut self, after: Duration, event: Event) {
@@ -309,9 +307,9 @@ impl<'p> World<'p> {
             within: ready.and_then(|ready| ready.within),
             ..Extras::default()
         };
-        let scene =
+        let context =
             FactContext { at: self.now.0, now: self.now, path: &|path| self.engine.path(path) };
-        let mut line = FactLine::of(fact, &scene, &extras);
+        let mut line = FactLine::of(fact, &context, &extras);
         if worker.is_some_and(|worker| worker.external.is_some()) {
             external::reword(&mut line, fact.what, None);
         }

@@ -205,7 +205,8 @@ async fn kill_remaining(unit: &str) -> Result<(), Failure> {
             return Ok(());
         }
         let has_main = state.number("MainPID") > 0;
-        if killed.elapsed() > if has_main { KILL_TIMEOUT } else { POLL_INTERVAL } {
+        let timeout = if has_main { KILL_TIMEOUT } else { POLL_INTERVAL };
+        if killed.elapsed() > timeout {
             break;
         }
         tokio::time::sleep(SHORT_POLL_INTERVAL).await;

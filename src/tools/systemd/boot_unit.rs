@@ -49,11 +49,11 @@ pub(crate) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
 
 /// Writes a file, and creates its directory if necessary.
 pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let directory =
-        file.parent().map_or(Ok(()), |directory| atomic_file::create_directory(directory, 0o755));
-    directory
-        .and_then(|()| atomic_file::replace(file, text, mode))
-        .map_err(|error| cannot_write(file, &error))
+    let failed = |error| cannot_write(file, &error);
+    if let Some(directory) = file.parent() {
+        atomic_file::create_directory(directory, 0o755).map_err(failed)?;
+    }
+    atomic_file::replace(file, text, mode).map_err(failed)
 }
 
 /// Removes a file, and returns whether it existed.

@@ -102,8 +102,10 @@ impl Claims {
         self.take(tree, false)?;
 
         let Some(unit) = own_unit() else { return Ok(()) };
-        find_runner(tree, host, &|pid| is_in_unit(pid, &unit), false)
-            .map_or(Ok(()), |it| Err(it.refusal(tree)))
+        match find_runner(tree, host, &|pid| is_in_unit(pid, &unit), false) {
+            Some(runner) => Err(runner.refusal(tree)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -150,8 +152,10 @@ pub(crate) fn check_for_units(
         copies.flat_map(|units| units.nodes).any(|node| is_in_unit(pid, &node.unit))
     };
 
-    find_runner(tree, &target::host(), &is_own, !is_supervised)
-        .map_or(Ok(()), |it| Err(it.refusal(tree)))
+    match find_runner(tree, &target::host(), &is_own, !is_supervised) {
+        Some(runner) => Err(runner.refusal(tree)),
+        None => Ok(()),
+    }
 }
 
 /// Removes the files of a tree whose units are gone.
@@ -186,9 +190,13 @@ fn find_runner(
         };
 
         let counts = counts_orphans || is_own(service.pid);
-        let pid = woodward_keeper::served(run).or(counts.then_some(service.pid));
+        let pid = match woodward_keeper::served(run) {
+            Some(keeper) => keeper,
+            None if counts => service.pid,
+            None => continue,
+        };
         let has_other_trees = !services.iter().all(|service| is_in_tree(&service.name));
-        runners.extend(pid.map(|pid| Runner { pid, has_other_trees }));
+        runners.push(Runner { pid, has_other_trees });
     }
 
     // A keeper that systemd restarts must get its services back, whatever else runs.

@@ -129,7 +129,10 @@ fn arguments_of(unit: &Loaded, directory: &Path) -> Option<Args> {
     let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;
     let (root, _) = copy.strip_prefix(COPIES_PREFIX)?.split_once('/')?;
 
-    directory.join(root).exists().then(|| Args {
+    if !directory.join(root).exists() {
+        return None;
+    }
+    Some(Args {
         copy: directory.join(copy),
         file: words
             .iter()

@@ -64,13 +64,13 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
     let own =
         std::env::vars_os().map(|(name, value)| (bytes_as_chars(&name), bytes_as_chars(&value)));
     let mut variables: BTreeMap<String, String> = own.collect_map();
-    for (pairs, wins) in [(&args.default, false), (&args.set, true)] {
+    for (pairs, overrides) in [(&args.default, false), (&args.set, true)] {
         for pair in pairs {
             let pair = bytes_as_chars(pair);
             let (name, value) = pair.split_once('=').ok_or_else(|| {
                 Failure::usage(format!("cannot set {pair}: it has no `=`")).hint("write NAME=VALUE")
             })?;
-            if wins || !variables.contains_key(name) {
+            if overrides || !variables.contains_key(name) {
                 variables.insert(name.to_owned(), value.to_owned());
             }
         }

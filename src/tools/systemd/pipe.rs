@@ -42,7 +42,7 @@ fn insert_pipes(is_main: bool) -> io::Result<()> {
     // Streams with one destination share a pipe, which preserves the order of their lines.
     let streams: &[&[RawFd]] = if sidecar::one_output() { &[&[1, 2]] } else { &[&[1], &[2]] };
     let pipes = streams.iter().map(|_| sidecar::pipe()).collect::<io::Result<Vec<_>>>()?;
-    let drain_requests = is_main.then(sidecar::meet).flatten();
+    let drain_requests = if is_main { sidecar::meet() } else { None };
     let mut keep: Vec<RawFd> =
         pipes.iter().flat_map(|ends| [ends.0.as_raw_fd(), ends.1.as_raw_fd()]).collect();
     keep.extend(drain_requests.as_ref().map(AsRawFd::as_raw_fd));
@@ -56,7 +56,9 @@ fn insert_pipes(is_main: bool) -> io::Result<()> {
     for ((_, writer), numbers) in pipes.iter().zip(streams) {
         // A server such as nginx may open the path after it has switched to another user.
         nix::sys::stat::fchmod(writer, nix::sys::stat::Mode::from_bits_truncate(0o622))?;
-        numbers.iter().try_for_each(|number| sidecar::put(writer, *number))?;
+        for number in *numbers {
+            sidecar::put(writer, *number)?;
+        }
     }
     Ok(())
 }
@@ -72,8 +74,8 @@ fn forward(readers: Vec<(OwnedFd, RawFd)>, command: i32, drain_requests: Option<
         .filter_map(|(reader, to)| Passing::new(reader, to, command).ok())
         .collect();
     let states: Vec<Arc<State>> = passings.iter().map(Passing::state).collect();
-    if let Some(listener) =
-        drain_requests.filter(|listener| listener.set_nonblocking(false).is_ok())
+    if let Some(listener) = drain_requests
+        && listener.set_nonblocking(false).is_ok()
     {
         // Closing a connection tells the client that all output so far has been forwarded.
         thread::spawn(move || {

@@ -158,7 +158,7 @@ impl UnitSelection {
         for path in &directories {
             // Ignore errors: a generator's directory disappears at each reload, and others may be
             // unreadable.
-            drop(self.add_directory(&mut search_path, &mut seen, path));
+            let _ = self.add_directory(&mut search_path, &mut seen, path);
         }
 
         let missing = asked.iter().find(|name| search_path.load(name).is_none());
@@ -166,8 +166,8 @@ impl UnitSelection {
             // Unreadable files were skipped, such as a root-only unit with a secret. Report that as
             // the cause.
             for file in seen.iter().map(|directory| directory.join(name)) {
-                if let Some(error) =
-                    input::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
+                if let Err(error) = input::read(&file)
+                    && error.kind() != ErrorKind::NotFound
                 {
                     return Err(file_error("read", &file, &error));
                 }
@@ -259,8 +259,9 @@ pub(crate) fn overridden_units(
         let name = entry.file_name().to_string_lossy().into_owned();
         if keys::is_kind(&Name::of(&name).kind)
             && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Some(text) = read(&entry.path())
         {
-            texts.extend(read(&entry.path()).map(|text| (name, text)));
+            texts.insert(name, text);
         }
     }
     Some((directory, texts))
@@ -343,14 +344,9 @@ fn expand_generated_units(search_path: &mut SearchPath, at: usize, path: &Path) 
     let names: Vec<String> = search_path.units(at).map(str::to_owned).collect();
     for name in names {
         let file = path.join(&name);
-        let Some(text) = input::read(&file)
-            .ok()
-            .and_then(|bytes| String::from_utf8(bytes).ok())
-            .filter(|_| !file.is_symlink())
-        else {
-            continue;
-        };
-        if !text.contains("\n[X-Woodward]\n") {
+        let Ok(bytes) = input::read(&file) else { continue };
+        let Ok(text) = String::from_utf8(bytes) else { continue };
+        if file.is_symlink() || !text.contains("\n[X-Woodward]\n") {
             continue;
         }
         for (n, (name, text)) in spelled::out(&name, &text).into_iter().enumerate() {
@@ -365,7 +361,10 @@ fn expand_generated_units(search_path: &mut SearchPath, at: usize, path: &Path) 
 
 /// Returns the target of a link that is an alias (another unit's name) or a mask (`/dev/null`).
 fn alias_or_mask_target(path: &Path, name: &str, is_link: bool) -> Option<String> {
-    let target = fs::read_link(path).ok().filter(|_| is_link)?;
+    if !is_link {
+        return None;
+    }
+    let target = fs::read_link(path).ok()?;
     let last = target.file_name()?.to_string_lossy().into_owned();
     if target == Path::new("/dev/null") {
         return Some("/dev/null".to_owned());

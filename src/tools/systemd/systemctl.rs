@@ -67,7 +67,9 @@ impl Manager {
         if self.scope == Scope::User {
             command.arg(if self.root.is_some() { "--global" } else { "--user" });
         }
-        command.args(self.root.iter().map(|root| format!("--root={}", root.display())));
+        if let Some(root) = &self.root {
+            command.arg(format!("--root={}", root.display()));
+        }
         let out = command.args(words).arg("--").args(units).output();
         let out = out.map_err(|error| {
             Failure::new(Code::Failed, format!("cannot start systemctl: {error}"))

@@ -97,7 +97,10 @@ impl UnitDir {
                 }
             }
         });
-        wrong.map_or(Ok(steps), Err)
+        match wrong {
+            Some(failure) => Err(failure),
+            None => Ok(steps),
+        }
     }
 
     /// Fails if the directory is not writable. Call this before stopping any unit.
@@ -141,8 +144,8 @@ impl UnitDir {
             // The mode stays as it is until the files are replaced, because `stop` may still refuse
             // the change.
             let mut both = after.clone().and(tree, &self.manifest);
-            if let Some((owned, before)) =
-                both.trees.get_mut(tree).zip(self.manifest.trees.get(tree))
+            if let Some(owned) = both.trees.get_mut(tree)
+                && let Some(before) = self.manifest.trees.get(tree)
             {
                 owned.mode.clone_from(&before.mode);
             }
@@ -175,7 +178,7 @@ impl UnitDir {
         for step in steps.iter().filter(|step| !writes(step)) {
             let path = self.dir.join(&step.name);
             // An interrupted run may have left a temporary file.
-            drop(fs::remove_file(hidden_temporary(&path)));
+            let _ = fs::remove_file(hidden_temporary(&path));
             if step.what == What::Same {
                 continue;
             }
@@ -183,7 +186,9 @@ impl UnitDir {
                 .map_err(|error| file_error("remove", &path, &error))?;
         }
 
-        self.options.extend(self.next_options.take().map(|options| (tree.to_owned(), options)));
+        if let Some(options) = self.next_options.take() {
+            self.options.insert(tree.to_owned(), options);
+        }
         self.save_manifest(after)
     }
 

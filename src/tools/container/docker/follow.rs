@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::state::{State, in_time};
+use super::state::{ContainerState, in_time};
 use super::stop::StopTime;
 use super::{ENGINE_TIMEOUT, RETRY_INTERVAL, blame_engine, exit_of_client, report_cause};
 use crate::os::sidecar::{Process, Running};
@@ -31,7 +31,7 @@ const EVENTS_AHEAD: Duration = Duration::from_secs(2);
 /// The wrapper's connection to one run of a container.
 pub(super) struct Connection<'a> {
     container: &'a Container,
-    run: State,
+    run: ContainerState,
     /// The container's first process, if it is on this host.
     first: Option<Process>,
     stop_signal: i32,
@@ -43,13 +43,20 @@ pub(super) struct Connection<'a> {
 impl<'a> Connection<'a> {
     pub(super) fn new(
         container: &'a Container,
-        run: State,
+        run: ContainerState,
         first: Option<Process>,
         stop_signal: i32,
         stop_time: StopTime,
     ) -> Connection<'a> {
-        let (is_attached, is_stopping) = (Cell::new(true), Cell::new(false));
-        Connection { container, run, first, stop_signal, stop_time, is_attached, is_stopping }
+        Connection {
+            container,
+            run,
+            first,
+            stop_signal,
+            stop_time,
+            is_attached: Cell::new(true),
+            is_stopping: Cell::new(false),
+        }
     }
 
     /// Forwards signals to the container, and returns how it exited.
@@ -92,7 +99,9 @@ impl<'a> Connection<'a> {
             if let Some(mut client) = client.take() {
                 let exit = exit_of_client(client.ended().await);
                 // A client that exits before its container knows nothing about it.
-                client_exit = (!self.is_known_to_run()).then_some(exit);
+                if !self.is_known_to_run() {
+                    client_exit = Some(exit);
+                }
             }
             self.is_attached.set(false);
 
@@ -107,7 +116,8 @@ impl<'a> Connection<'a> {
             let now = match answer {
                 Ok(now) => now.filter(|now| now.is_same_run(&self.run)),
                 Err(why) if self.is_known_to_run() => {
-                    if !std::mem::replace(&mut was_engine_away, true) {
+                    if !was_engine_away {
+                        was_engine_away = true;
                         print_stderr(format_args!(
                             "the Docker Engine is not available, and the container is still running: {why}"
                         ));
@@ -147,7 +157,7 @@ impl<'a> Connection<'a> {
 
     /// Returns the state of a container whose processes cannot be seen from here, and whether a
     /// query has failed first. That failure is the only sign of a quick restart of its engine.
-    async fn state_after_retries(&self) -> (Result<Option<State>, String>, bool) {
+    async fn state_after_retries(&self) -> (Result<Option<ContainerState>, String>, bool) {
         let has_failed = Cell::new(false);
         let query = || async { self.container.state().await.inspect_err(|_| has_failed.set(true)) };
 

@@ -36,7 +36,7 @@ use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
 use follow::Connection;
-use state::State;
+use state::ContainerState;
 use stop::StopTime;
 
 /// How long the engine may be away or silent before the wrapper gives up on it.
@@ -49,7 +49,7 @@ struct Start {
     /// The wrapper's arguments, with those that it has added for the runtime.
     words: Vec<String>,
     /// The stopped container, if that is started again.
-    resumed: Option<State>,
+    resumed: Option<ContainerState>,
 }
 
 impl Container {
@@ -112,7 +112,9 @@ impl Container {
                 let first = find_by_id(&state.id, state.pid);
                 self.record_start(first);
                 announce(first);
-                if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(words)) {
+                if let Some(manager) = Manager::find()
+                    && !notifies_readiness(words)
+                {
                     manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
                 }
 
@@ -181,7 +183,7 @@ impl Container {
 
     /// Waits for the engine to answer, and returns the container that already has this name.
     /// Without the wait, one restart of the engine would use up the supervisor's restart limit.
-    async fn wait_for_engine(&self) -> Result<Option<State>, String> {
+    async fn wait_for_engine(&self) -> Result<Option<ContainerState>, String> {
         let mut last_error = match timeout(super::RUNTIME_TIMEOUT, self.state()).await {
             Ok(Ok(old)) => return Ok(old),
             Ok(Err(why)) => why,
@@ -212,10 +214,10 @@ impl Container {
     /// if it remains. Fails if it is running and has another owner.
     async fn make_room(
         &self,
-        old: State,
+        old: ContainerState,
         group: Option<&str>,
         stop_time: StopTime,
-    ) -> Result<Option<State>, Failure> {
+    ) -> Result<Option<ContainerState>, Failure> {
         let is_ours = owner_ids(group).contains(&old.owner);
         if old.is_running && !is_ours {
             return Err(self.name_is_taken());
@@ -267,11 +269,11 @@ impl Container {
     async fn wait_until_started(
         &self,
         client: &mut Running,
-        resumed: Option<&State>,
-    ) -> ControlFlow<UnitExit, (State, bool)> {
+        resumed: Option<&ContainerState>,
+    ) -> ControlFlow<UnitExit, (ContainerState, bool)> {
         // Another container may have taken the name. A resumed one has the labels of its first
         // start.
-        let is_this_run = |state: &State| match resumed {
+        let is_this_run = |state: &ContainerState| match resumed {
             Some(old) => state.id == old.id && state.started_at != old.started_at,
             None => state.start_id == *START_ID && state.has_started(),
         };
@@ -307,7 +309,7 @@ impl Container {
     }
 
     /// Returns the stop signal of a container whose service sets none.
-    async fn image_stop_signal(&self, state: &State, run: &RunArguments) -> i32 {
+    async fn image_stop_signal(&self, state: &ContainerState, run: &RunArguments) -> i32 {
         let mut signal = state.stop_signal.clone();
         // A kept container still has the `stop.signal` with which it was created.
         if self.keep.is_some() && !signal.is_empty() {
@@ -335,8 +337,10 @@ fn exit_of_client(ended: Result<ExitStatus, String>) -> UnitExit {
 /// Like [`report_cause`], for the exit of a container that has run, if the engine is to blame for
 /// it. The restart then counts toward no limit.
 fn blame_engine(why: &str) {
-    // A manager that does not know this name keeps only the cause that follows it.
-    let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={ENGINE_LOST}")));
+    if let Some(manager) = Manager::find() {
+        // A manager that does not know this name keeps only the cause that follows it.
+        let _ = manager.tell(&format!("BUSERROR={ENGINE_LOST}"));
+    }
     report_cause(why);
 }
 

@@ -14,7 +14,7 @@ use crate::util::values::timestamps;
 pub(super) const NO_ANSWER: &str = "it does not answer";
 
 /// A container as the engine describes it. A label that is not set is empty.
-pub(super) struct State {
+pub(super) struct ContainerState {
     pub id: String,
     pub is_running: bool,
     pub is_paused: bool,
@@ -32,7 +32,7 @@ pub(super) struct State {
     pub owner: String,
 }
 
-impl State {
+impl ContainerState {
     /// Returns the Go template that prints the fields in their order.
     fn format() -> String {
         let fields = ".ID .State.Running .State.Paused .State.Pid .State.ExitCode .State.StartedAt .Config.StopSignal";
@@ -41,10 +41,10 @@ impl State {
         all.map(|field| format!("{{{{{field}}}}}")).collect::<Vec<_>>().join("|")
     }
 
-    fn parse(line: &str) -> Option<State> {
+    fn parse(line: &str) -> Option<ContainerState> {
         // The owner comes last, because it may contain the separator.
         let mut fields = line.splitn(10, '|');
-        Some(State {
+        Some(ContainerState {
             id: fields.next()?.to_owned(),
             is_running: fields.next()?.parse().ok()?,
             is_paused: fields.next()?.parse().ok()?,
@@ -63,13 +63,13 @@ impl State {
         !self.started_at.starts_with("0001-")
     }
 
-    pub(super) fn is_same_run(&self, other: &State) -> bool {
+    pub(super) fn is_same_run(&self, other: &ContainerState) -> bool {
         self.id == other.id && self.started_at == other.started_at
     }
 }
 
 /// An event of a container.
-pub(super) struct Event {
+pub(super) struct ContainerEvent {
     /// How long ago it happened.
     pub age: Duration,
     /// The signal, if the event is that the engine has sent one.
@@ -79,8 +79,8 @@ pub(super) struct Event {
 
 impl Container {
     /// Returns the container that has this name, if there is one.
-    pub(super) async fn state(&self) -> Result<Option<State>, String> {
-        let format = format!("--format={}", State::format());
+    pub(super) async fn state(&self) -> Result<Option<ContainerState>, String> {
+        let format = format!("--format={}", ContainerState::format());
         let Some(output) =
             query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
         else {
@@ -88,18 +88,24 @@ impl Container {
         };
 
         let line = output.trim_end_matches('\n');
-        State::parse(line).map(Some).ok_or_else(|| format!("cannot understand the answer {line:?}"))
+        ContainerState::parse(line)
+            .map(Some)
+            .ok_or_else(|| format!("cannot understand the answer {line:?}"))
     }
 
     /// Like [`Container::state`], but fails if the engine hangs.
-    pub(super) async fn state_in_time(&self) -> Result<Option<State>, String> {
+    pub(super) async fn state_in_time(&self) -> Result<Option<ContainerState>, String> {
         in_time(self.state()).await
     }
 
     /// Returns the events of a run that the engine remembers, which are its latest few hundred
     /// since it started, and those that follow within `ahead`. Returns `None` if it does not
     /// answer.
-    pub(super) async fn events(&self, run: &State, ahead: Duration) -> Option<Vec<Event>> {
+    pub(super) async fn events(
+        &self,
+        run: &ContainerState,
+        ahead: Duration,
+    ) -> Option<Vec<ContainerEvent>> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let query = [
             "events",
@@ -114,7 +120,11 @@ impl Container {
             let (time, what) = line.split_once(' ')?;
             let signal = what.strip_prefix("kill ").and_then(|number| number.parse().ok());
             let age = now.saturating_sub(Duration::from_nanos(time.parse().ok()?));
-            Some(Event { age, signal, is_removal: what.split(' ').next() == Some("destroy") })
+            Some(ContainerEvent {
+                age,
+                signal,
+                is_removal: what.split(' ').next() == Some("destroy"),
+            })
         };
         Some(output.lines().filter_map(parse).collect())
     }

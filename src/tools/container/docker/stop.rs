@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::ENGINE_TIMEOUT;
-use super::state::{NO_ANSWER, State, in_time};
+use super::state::{ContainerState, NO_ANSWER, in_time};
 use crate::os::sidecar;
 use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING};
 use crate::tools::container::{Container, RUNTIME_TIMEOUT, with_retries};
@@ -139,7 +139,7 @@ impl Container {
     /// after `time`.
     pub(super) async fn stop_within(
         &self,
-        run: &State,
+        run: &ContainerState,
         signal: Option<i32>,
         StopTime(time): StopTime,
     ) -> Result<(), String> {
@@ -166,13 +166,13 @@ impl Container {
 
     /// Sends a signal through the engine. For SIGKILL, the engine answers when the container has
     /// exited.
-    async fn send(&self, run: &State, signal: i32) -> Result<(), String> {
+    async fn send(&self, run: &ContainerState, signal: i32) -> Result<(), String> {
         self.unless_over(run, in_time(self.signal_through_engine(run, signal)).await).await
     }
 
     pub(super) async fn signal_through_engine(
         &self,
-        run: &State,
+        run: &ContainerState,
         signal: i32,
     ) -> Result<String, String> {
         self.query(&["kill", &format!("--signal={signal}"), &run.id]).await
@@ -180,7 +180,11 @@ impl Container {
 
     /// Returns the error of a request, unless the run is over. The engine refuses some requests
     /// then.
-    async fn unless_over(&self, run: &State, result: Result<String, String>) -> Result<(), String> {
+    async fn unless_over(
+        &self,
+        run: &ContainerState,
+        result: Result<String, String>,
+    ) -> Result<(), String> {
         let Err(why) = result else { return Ok(()) };
         match self.state_in_time().await? {
             Some(now) if now.is_same_run(run) && now.is_running => Err(why),

@@ -51,7 +51,7 @@ pub(crate) fn parked(args: &Args) -> ExitCode {
     let listed = options.iter().find_map(|option| option.strip_prefix("--after-status="));
     let is_listed =
         |list: &str| list.split(',').any(|item| item.trim_start_matches("SIG") == status);
-    if !has_run_failed() || !listed.is_none_or(is_listed) {
+    if !has_run_failed() || listed.is_some_and(|list| !is_listed(list)) {
         return ExitCode::SUCCESS;
     }
 
@@ -111,7 +111,9 @@ fn load_channels() -> Option<(Settings, Alerter)> {
         return None;
     };
 
-    loaded.ignored().for_each(print_stderr);
+    for warning in loaded.ignored() {
+        print_stderr(warning);
+    }
     let channels = channels_without_daemon(&mut loaded.settings).filter(Alerter::has_channels)?;
     Some((loaded.settings, channels))
 }
@@ -140,24 +142,23 @@ async fn follow(
     let mut report_channels = || {
         let current: Vec<String> =
             tester.channels().iter().filter_map(ChannelStatus::warning).collect();
-        current.iter().filter(|warning| !warnings.contains(warning)).for_each(print_stderr);
+        for warning in current.iter().filter(|warning| !warnings.contains(warning)) {
+            print_stderr(warning);
+        }
         warnings = current;
     };
 
     let mut condition = Some(Condition::Failed);
     loop {
-        monitor.report_cluster(Survey {
-            faults: (condition == Some(Condition::Failed))
-                .then(|| finding.clone())
-                .into_iter()
-                .collect(),
-            // A path without a condition is announced as removed.
-            conditions: condition
-                .map(|condition| (finding.path.clone(), condition))
-                .into_iter()
-                .collect(),
-            ..Survey::default()
-        });
+        let mut survey = Survey::default();
+        if condition == Some(Condition::Failed) {
+            survey.faults.push(finding.clone());
+        }
+        // A path without a condition is announced as removed.
+        if let Some(condition) = condition {
+            survey.conditions.insert(finding.path.clone(), condition);
+        }
+        monitor.report_cluster(survey);
         if monitor.list().await.is_none_or(|list| list.problems.is_empty()) || args.once {
             break;
         }
@@ -197,15 +198,14 @@ fn describe(
     };
 
     let mut attachment = Attachment::default();
-    if let Some((tree, culprit)) = found.and_then(|(tree, node)| Some((tree, culprit(tree, node)?)))
+    if let Some((tree, node)) = found
+        && let Some(culprit) = culprit(tree, node)
     {
         // A job has its cause already, and the last exit of a service does not explain a failed
         // socket or setup.
         let has_exited =
             !is_job && unit.ends_with(".service") && !supervisor.has_failed_launch(unit);
-        if let Some(cause) =
-            has_exited.then(|| exits::last_exit(tree.scope, &culprit.unit)).flatten()
-        {
+        if has_exited && let Some(cause) = exits::last_exit(tree.scope, &culprit.unit) {
             fault.cause += &format!(" The last failure of {}: {cause}.", culprit.path);
         }
         attachment = Attachment { lines: tree.last_lines(culprit), runbook: tree.runbook(culprit) };
@@ -253,10 +253,9 @@ impl Supervisor {
         }
 
         let state = self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]);
-        if state.get("Restart") == "no"
-            || !state.get("RestartPreventExitStatus").is_empty()
-            || is_before_reboot
-        {
+        let stays_down =
+            state.get("Restart") == "no" || !state.get("RestartPreventExitStatus").is_empty();
+        if stays_down || is_before_reboot {
             self.parent().as_ref().unwrap_or(self).start_alerts(
                 &self.unit,
                 reason,
@@ -281,7 +280,10 @@ impl Supervisor {
         command.arg(format!("--description=Alerts about {unit}"));
         command.arg(if once { "--service-type=oneshot" } else { "--no-block" });
         command.arg(this_program()).args(["units", "alert"]).arg(&self.state_dir).arg(unit);
-        command.arg(format!("--reason={reason}")).args(once.then_some("--once"));
+        command.arg(format!("--reason={reason}"));
+        if once {
+            command.arg("--once");
+        }
         self.run(&mut command);
     }
 

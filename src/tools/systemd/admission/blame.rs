@@ -104,9 +104,8 @@ impl Supervisor {
 /// Reads a unit's [`RUN_PROPERTIES`], `Job` and `Restart`.
 pub(super) fn dependency(run: &UnitProperties) -> Dependency {
     let time = |key| Time(run.number(key) / 1000);
-    let (ready, left) =
-        (time("ActiveEnterTimestampMonotonic"), time("ActiveExitTimestampMonotonic"));
-
+    let ready = time("ActiveEnterTimestampMonotonic");
+    let left = time("ActiveExitTimestampMonotonic");
     let is_missing = match run.active_state() {
         ActiveState::Reloading | ActiveState::Refreshing => false,
         ActiveState::Active => run.has_job(),

@@ -26,7 +26,7 @@ impl Supervisor {
 
         // A bad release must not stop the other services, and a supervisor that gives up may be
         // restarted.
-        if own.is_on_trial(unit) || own.lock_budget().is_none_or(|book| book.account.over) {
+        if own.is_on_trial(unit) || own.lock_budget().is_none_or(|budget| budget.account.over) {
             return;
         }
 

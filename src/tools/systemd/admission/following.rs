@@ -253,10 +253,12 @@ impl<'a> Follower<'a> {
         if supply != Supply::Ready {
             return supply;
         }
-        let mut units = self.dependencies.iter().map(|dependency| dependency.unit);
-        units
-            .find(|unit| self.supervisor.is_about_to_follow(unit))
-            .map_or(Supply::Ready, Supply::Starting)
+        for dependency in &self.dependencies {
+            if self.supervisor.is_about_to_follow(dependency.unit) {
+                return Supply::Starting(dependency.unit);
+            }
+        }
+        Supply::Ready
     }
 
     /// Records the loss of a dependency, and returns the time of the first loss since the follower
@@ -320,11 +322,10 @@ impl Supervisor {
     pub(super) fn relax_waits(&self, unit: &str, waits: &mut [Wait]) {
         let Some((_, followed)) = self.read_outdated(unit) else { return };
 
-        for wait in waits
-            .iter_mut()
-            .filter(|wait| wait.rule != Rule::Blame && !followed.contains(&wait.unit))
-        {
-            wait.rule = Rule::UnlessDown;
+        for wait in waits {
+            if wait.rule != Rule::Blame && !followed.contains(&wait.unit) {
+                wait.rule = Rule::UnlessDown;
+            }
         }
     }
 
@@ -357,9 +358,11 @@ impl Supervisor {
             if self.read_outdated(&unit).is_some() && (self.is_waiting(&unit) || is_due()) {
                 return true;
             }
-            open.extend(
-                waits.into_iter().map(|wait| wait.unit).filter(|name| seen.insert(name.clone())),
-            );
+            for wait in waits {
+                if seen.insert(wait.unit.clone()) {
+                    open.push(wait.unit);
+                }
+            }
         }
         false
     }

@@ -31,9 +31,10 @@ impl<'a> StartJob<'a> {
 
     /// Cancels the job of an automatic start, and those of a supervisor's descendants.
     pub(super) fn cancel(&mut self) {
-        if !self.is_automatic || std::mem::replace(&mut self.is_cancelled, true) {
+        if !self.is_automatic || self.is_cancelled {
             return;
         }
+        self.is_cancelled = true;
         let supervisor = self.supervisor;
 
         // A job would fail if that of its supervisor were cancelled first.
@@ -109,8 +110,9 @@ impl Supervisor {
         }
 
         let target = self.target_of_tree();
-        let own = jobs.iter().find(|job| job.unit == target);
-        self.systemctl(&["cancel"], own.map(|job| &job.id).as_slice());
+        if let Some(job) = jobs.iter().find(|job| job.unit == target) {
+            self.systemctl(&["cancel"], &[&job.id]);
+        }
     }
 
     /// Starts the tree's target again when the last child of this supervisor has stopped waiting.

@@ -65,7 +65,7 @@ impl Supervisor {
 
     fn write_notes(&self, into: &Path, lost: Time) -> io::Result<()> {
         // Only the anchor of a running supervisor has a state directory.
-        if self.lock_budget().is_none_or(|book| book.account.over) {
+        if self.lock_budget().is_none_or(|budget| budget.account.over) {
             return Ok(());
         }
         fs::create_dir(into)?;

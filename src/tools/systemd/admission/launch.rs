@@ -87,7 +87,9 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
         let Some(reason) = reason.or_else(|| failure_of(&root, &state, log_unit)) else { break };
 
         print_stderr(format_args!("cannot start {unit}: {reason}"));
-        if let Some((mount, call)) = mount.zip(arguments_of(&state, "ExecCondition", "admit")) {
+        if let Some(mount) = mount
+            && let Some(call) = arguments_of(&state, "ExecCondition", "admit")
+        {
             if !Supervisor::from_state_dir(&call.state).wait_for_mount(&unit, &mount) {
                 break;
             }
@@ -143,8 +145,10 @@ fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>)
     }
 
     match log_unit {
-        Some(other) => (root.active_state(other) == ActiveState::Failed)
-            .then(|| format!("{other} cannot create its log files")),
+        Some(other) if root.active_state(other) == ActiveState::Failed => {
+            Some(format!("{other} cannot create its log files"))
+        }
+        Some(_) => None,
         None => launch_failure(state),
     }
 }
@@ -262,7 +266,9 @@ fn wait_for_next_attempt(
     let begins_trial = is_manual || supervisor.is_trial_due(unit);
     supervisor.begin_trial(unit, terms);
     supervisor.note_failed_launch(unit, &Terms { limit, ..terms.clone() }, reason);
-    if arguments_of(state, "ExecStopPost", "failed").is_some_and(|call| fail_first_start(&call)) {
+    if let Some(call) = arguments_of(state, "ExecStopPost", "failed")
+        && fail_first_start(&call)
+    {
         return false;
     }
 
@@ -340,13 +346,13 @@ impl Supervisor {
     }
 
     fn note_failed_launch(&self, unit: &str, terms: &Terms, reason: &str) {
-        let Some(mut book) = self.lock_budget() else { return };
-        if book.account.started_at(unit).is_some() {
-            book.account.agree(unit, terms.clone());
+        let Some(mut budget) = self.lock_budget() else { return };
+        if budget.account.started_at(unit).is_some() {
+            budget.account.agree(unit, terms.clone());
         } else {
-            book.account.admit(unit, terms.clone(), clock::now());
+            budget.account.admit(unit, terms.clone(), clock::now());
         }
-        book.save();
+        budget.save();
         self.note_reason(unit, reason);
     }
 
@@ -378,7 +384,7 @@ impl Supervisor {
     }
 
     fn count_failed_launch(&self, unit: &str) -> Answer {
-        let Some(mut book) = self.lock_budget() else { return Answer::Skip };
+        let Some(mut budget) = self.lock_budget() else { return Answer::Skip };
         let now = clock::now();
         self.forget_invocation(unit);
 
@@ -388,16 +394,16 @@ impl Supervisor {
         for state in states.values_mut() {
             state.restarts = state.restarts.max(1);
         }
-        if book.account.unnoticed(unit, &states).is_empty() {
+        if budget.account.unnoticed(unit, &states).is_empty() {
             // A sibling has noticed a restart, which would hide this failure until it has been
             // answered.
-            book.account.answer(unit, &states, now);
+            budget.account.answer(unit, &states, now);
         }
 
-        self.review_trials(&mut book.account, &states, now);
-        book.account.notice(unit, &states, now);
-        let (answer, _) = book.account.answer(unit, &states, now);
-        book.save();
+        self.review_trials(&mut budget.account, &states, now);
+        budget.account.notice(unit, &states, now);
+        let (answer, _) = budget.account.answer(unit, &states, now);
+        budget.save();
 
         answer
     }

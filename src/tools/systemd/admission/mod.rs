@@ -117,16 +117,16 @@ fn describe_limit(terms: &Terms) -> String {
 pub fn up(args: &Args) -> ExitCode {
     let mut supervisor = Supervisor::from_state_dir(&args.state);
     let mut unit = args.words.first().cloned().unwrap_or_default();
-    while let Some(mut book) = supervisor.lock_budget() {
-        book.account.is_up(&unit);
-        book.save();
+    while let Some(mut budget) = supervisor.lock_budget() {
+        budget.account.is_up(&unit);
+        budget.save();
         let wanted = supervisor.property_of(&supervisor.unit, "Wants");
         let mut children = kept_down::children(&supervisor.unit, &wanted);
         // The list is empty if systemd did not respond.
-        if wanted.is_empty() || !book.account.were_all_up(&mut children) {
+        if wanted.is_empty() || !budget.account.were_all_up(&mut children) {
             break;
         }
-        drop(book);
+        drop(budget);
         let Some(above) = supervisor.parent() else { break };
         unit = std::mem::replace(&mut supervisor, above).unit;
     }
@@ -164,14 +164,16 @@ fn fail_first_start(args: &Args) -> bool {
 
     // A unit missing from the budget was admitted while nothing could be saved, so it may have been
     // ready.
-    let first =
+    let is_first_start =
         |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
-    match top.lock_budget() {
-        Some(book) if first(&book.account) && !book.account.over && !top.is_on_trial(unit) => {}
-        _ => return false,
+    let must_give_up = top.lock_budget().is_some_and(|budget| {
+        is_first_start(&budget.account) && !budget.account.over && !top.is_on_trial(unit)
+    });
+    if !must_give_up {
+        return false;
     }
     for next in above.iter().map(|state| Supervisor::from_state_dir(Path::new(state))) {
-        if next.lock_budget().is_none_or(|book| book.account.was_up(&top.unit)) {
+        if next.lock_budget().is_none_or(|budget| budget.account.was_up(&top.unit)) {
             break;
         }
         top.mark_closing();
@@ -221,11 +223,11 @@ pub fn ended(args: &Args) -> ExitCode {
 /// is shutting itself down, and schedules any retry or reboot.
 pub fn close(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
-    let Some(book) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
-    let says = |word: &str| args.words.iter().any(|other| other == word);
-    let started: Vec<String> = book.account.names().map(str::to_owned).collect();
-    let closing = book.account.closing;
-    drop(book);
+    let Some(budget) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
+    let has_option = |word: &str| args.words.iter().any(|other| other == word);
+    let started: Vec<String> = budget.account.names().map(str::to_owned).collect();
+    let closing = budget.account.closing;
+    drop(budget);
 
     if !closing {
         // Another program has sent the signal after which systemd leaves the anchor down and its
@@ -242,7 +244,7 @@ pub fn close(args: &Args) -> ExitCode {
         if supervisor.is_stopped_alone() {
             supervisor.close_sockets_below();
         }
-        if says("pool") {
+        if has_option("pool") {
             supervisor.record_instances_to_skip(&started);
         }
         return ExitCode::SUCCESS;
@@ -264,13 +266,14 @@ pub fn close(args: &Args) -> ExitCode {
     supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
 
     if let Some(why) = &why {
-        if let Some(parent) =
-            supervisor.parent().filter(|_| env_var("SERVICE_RESULT") != "success" && !is_restarted)
+        if let Some(parent) = supervisor.parent()
+            && env_var("SERVICE_RESULT") != "success"
+            && !is_restarted
         {
             parent.note_parked(&supervisor.unit, why);
             parent.watch_for_stop(&supervisor.unit);
         }
-        supervisor.alert_if_left_down(why, says("reboot"));
+        supervisor.alert_if_left_down(why, has_option("reboot"));
         let retry =
             args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
@@ -282,7 +285,7 @@ pub fn close(args: &Args) -> ExitCode {
                 parent.pass_on_earlier_stop(&supervisor.unit);
             }
         }
-        if says("reboot") {
+        if has_option("reboot") {
             supervisor.systemctl::<String>(&["reboot", "--no-block"], &[]);
         }
     }
@@ -384,11 +387,12 @@ impl Supervisor {
     /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if
     /// this call marked it.
     fn mark_closing(&self) -> bool {
-        let Some(mut book) = self.lock_budget() else { return false };
-        let new = !std::mem::replace(&mut book.account.closing, true);
-        book.account.over = true;
-        book.save();
-        new
+        let Some(mut budget) = self.lock_budget() else { return false };
+        let was_closing = budget.account.closing;
+        budget.account.closing = true;
+        budget.account.over = true;
+        budget.save();
+        !was_closing
     }
 
     /// Records the reason and kills the anchor. The anchor's `close` command then stops the
@@ -515,8 +519,8 @@ impl Supervisor {
     }
 
     fn systemctl<U: AsRef<str>>(&self, words: &[&str], units: &[U]) {
-        let all = words.first() == Some(&"reboot");
-        if !units.is_empty() || all {
+        let takes_no_units = words.first() == Some(&"reboot");
+        if !units.is_empty() || takes_no_units {
             let units = units.iter().map(AsRef::as_ref);
             self.run(self.command().args(words).arg("--").args(units));
         }
@@ -550,9 +554,13 @@ impl Supervisor {
     }
 
     fn with_clean_environment<'c>(&self, command: &'c mut Command) -> &'c mut Command {
-        let runtime = std::env::var_os("XDG_RUNTIME_DIR");
-        let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
-        command.env_clear().envs(environment)
+        command.env_clear();
+        if self.user_scope
+            && let Some(directory) = std::env::var_os("XDG_RUNTIME_DIR")
+        {
+            command.env("XDG_RUNTIME_DIR", directory);
+        }
+        command
     }
 
     /// Returns a `systemd-run` command for a transient unit that is unloaded when it has finished.

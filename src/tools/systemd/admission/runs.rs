@@ -52,9 +52,10 @@ pub(crate) fn needs(args: &Args) -> ExitCode {
 /// Runs `units ran`, the last command of each run of a job.
 pub(crate) fn ran(args: &Args) -> ExitCode {
     let result = env_var("SERVICE_RESULT");
-    let Some(unit) = args.words.first().filter(|_| result != "exec-condition") else {
+    let Some(unit) = args.words.first() else { return ExitCode::SUCCESS };
+    if result == "exec-condition" {
         return ExitCode::SUCCESS;
-    };
+    }
     outlast_stop_timeout();
 
     let supervisor = Supervisor::from_state_dir(&args.state);
@@ -115,9 +116,9 @@ impl Supervisor {
     /// Tells the `ExecStopPost=` commands of a job that nothing has run.
     fn note_missed(&self, unit: &str) -> std::io::Result<()> {
         // The directory does not exist until a tree has started.
-        self.state_dir
-            .parent()
-            .map_or(Ok(()), |directory| atomic_file::create_directory(directory, 0o755))?;
+        if let Some(directory) = self.state_dir.parent() {
+            atomic_file::create_directory(directory, 0o755)?;
+        }
         fs::write(self.missed_file(unit), "")
     }
 

@@ -40,7 +40,7 @@ impl Supervisor {
     /// Returns whether this supervisor neither stops nor gives up. Otherwise its anchor decides
     /// about the sockets.
     fn keeps_running(&self) -> bool {
-        self.lock_budget().is_some_and(|book| !book.account.over)
+        self.lock_budget().is_some_and(|budget| !budget.account.over)
             && !self.is_being_stopped(&self.unit)
     }
 
@@ -80,11 +80,8 @@ impl Supervisor {
     /// waiting.
     pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
         let run = self.show(&[unit], &[RUN_PROPERTIES, "InactiveEnterTimestampMonotonic"]);
-        let (down, again) = (
-            run.number("InactiveEnterTimestampMonotonic"),
-            run.number("InactiveExitTimestampMonotonic"),
-        );
-
+        let down = run.number("InactiveEnterTimestampMonotonic");
+        let again = run.number("InactiveExitTimestampMonotonic");
         Duration::from_micros(again.saturating_sub(down)) < AT_ONCE
     }
 }

@@ -94,7 +94,7 @@ impl Start<'_> {
         supervisor.forget_failed_launch(unit);
         supervisor.start_waiters(unit);
 
-        let Some(book) = supervisor.lock_budget() else {
+        let Some(budget) = supervisor.lock_budget() else {
             print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
             return Outcome::Skip;
         };
@@ -102,13 +102,13 @@ impl Start<'_> {
             return Outcome::Skip;
         }
 
-        if book.account.started_at(unit).is_some() && !supervisor.is_trial_due(unit) {
-            return self.again(book, is_explained);
+        if budget.account.started_at(unit).is_some() && !supervisor.is_trial_due(unit) {
+            return self.again(budget, is_explained);
         }
         self.is_manual = supervisor.is_first_start_manual(&self.settings) || was_stopped;
         // A unit that has only waited must stay unknown to the budget, so that its next start is
         // its first.
-        drop(book);
+        drop(budget);
         self.first()
     }
 
@@ -131,20 +131,24 @@ impl Start<'_> {
             other => return other,
         }
 
-        let Some(mut book) = supervisor.lock_budget() else { return Outcome::Skip };
-        let (terms, now) = (&self.settings.terms, clock::now());
-        let answer = book.account.admit(unit, terms.clone(), now);
+        let Some(mut budget) = supervisor.lock_budget() else { return Outcome::Skip };
+        let terms = &self.settings.terms;
+        let now = clock::now();
+        let answer = budget.account.admit(unit, terms.clone(), now);
         supervisor.begin_trial(unit, terms);
-        let noted = book.save();
-        drop(book);
+        let is_saved = budget.save();
+        drop(budget);
         if answer == Answer::Skip {
             return Outcome::Skip;
         }
 
         // While the budget cannot be saved (/run is full), every start looks like the first, so use
         // systemd's restart count.
-        let restarts =
-            if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
+        let restarts = if is_saved {
+            0
+        } else {
+            supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0)
+        };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
         wait_for_backoff(until, restarts, &self.stop, &|| true);
         Outcome::Start
@@ -152,9 +156,9 @@ impl Start<'_> {
 
     /// Counts the crashes since the last admission, and carries out the budget's answer. The start
     /// `is_explained` if a helper or a client may have requested it.
-    fn again(&mut self, mut book: LockedBudget, is_explained: bool) -> Outcome {
+    fn again(&mut self, mut budget: LockedBudget, is_explained: bool) -> Outcome {
         let (supervisor, unit) = (self.supervisor, self.unit);
-        let account = &mut book.account;
+        let account = &mut budget.account;
         let last_start = account.started_at(unit).unwrap_or_default();
         account.agree(unit, self.settings.terms.clone());
 
@@ -171,14 +175,15 @@ impl Start<'_> {
         let origin = account.origin(unit, &looks);
         let (answer, stopped) = account.answer(unit, &looks, now);
         with.extend(stopped);
-        let (tries, is_over) = (account.tries(unit), account.over);
+        let tries = account.tries(unit);
+        let is_over = account.over;
         self.is_manual = origin == Origin::Request && !is_explained;
         if self.is_manual {
             supervisor.begin_manual_trial(unit, &self.settings);
         }
-        book.save();
+        budget.save();
         // Release the lock, because the units started below need it too.
-        drop(book);
+        drop(budget);
 
         // Wait for the units that are ordered before this one. The others will wait for this one.
         let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
@@ -196,8 +201,10 @@ impl Start<'_> {
             Answer::Start(at) => {
                 self.select_waits(origin, &looks, last_start, at > now);
                 let job = StartJob::new(supervisor, unit, origin != Origin::Request);
-                let group =
-                    looks.get(unit).filter(|_| origin == Origin::Group).map(|look| &*look.with);
+                let group = match looks.get(unit) {
+                    Some(look) if origin == Origin::Group => Some(&*look.with),
+                    _ => None,
+                };
                 self.wait_for_restart(job, at, tries, group)
             }
             Answer::Skip => {
@@ -274,7 +281,8 @@ impl Start<'_> {
         has_backoff: bool,
     ) {
         let follows_crash = origin == Origin::Crash;
-        let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
+        let supervisor = self.supervisor;
+        let waits = &mut self.settings.waits;
         waits
             .retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || follows_crash));
         if self.settings.is_lazy && origin == Origin::Request && !self.was_waiting {
@@ -319,8 +327,8 @@ impl Start<'_> {
             // The restart of another member is lost if systemd has merged it into the job that was
             // cancelled.
             group.is_none_or(|group| {
-                let book = self.supervisor.lock_budget();
-                book.is_none_or(|book| book.account.is_in_backoff(group, clock::now()))
+                let budget = self.supervisor.lock_budget();
+                budget.is_none_or(|budget| budget.account.is_in_backoff(group, clock::now()))
             })
         };
         wait_for_backoff(at, tries, &self.stop, &still_lasts);
@@ -331,7 +339,8 @@ impl Start<'_> {
         }
 
         if job.is_cancelled || !self.settings.waits.is_empty() {
-            let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over)
+            let Some(mut budget) =
+                self.supervisor.lock_budget().filter(|budget| !budget.account.over)
             else {
                 // During a stop, systemd takes any other status for a failed run, and runs
                 // `after_stop` again.
@@ -339,8 +348,8 @@ impl Start<'_> {
                     self.supervisor.active_state(self.unit) == ActiveState::Deactivating;
                 return if is_stopped { Outcome::Stopped } else { Outcome::Skip };
             };
-            book.account.note_start(self.unit, clock::now());
-            book.save();
+            budget.account.note_start(self.unit, clock::now());
+            budget.save();
         }
         job.resume();
         Outcome::Start

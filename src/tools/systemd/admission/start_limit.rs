@@ -36,12 +36,12 @@ impl Supervisor {
             return;
         }
 
-        let book = recorded.ok().and_then(|_| self.lock_budget());
+        let budget = if recorded.is_ok() { self.lock_budget() } else { None };
         self.systemctl(&["reset-failed"], &[unit]);
-        if let Some(mut book) = book {
+        if let Some(mut budget) = budget {
             // A sibling recognizes the next crash by a change of `NRestarts`.
-            book.account.notice("", &self.query_states([unit].into_iter()), now);
-            book.save();
+            budget.account.notice("", &self.query_states([unit].into_iter()), now);
+            budget.save();
         }
     }
 }

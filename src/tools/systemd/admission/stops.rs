@@ -55,8 +55,9 @@ impl Supervisor {
     pub(super) fn pass_on_earlier_stop(&self, unit: &str) {
         // A follower that waits is being stopped by its helper.
         if self.job_kind(unit).as_deref() == Some("stop") && !self.is_waiting(unit) {
-            let watcher = is_watched(&self.state_dir, unit).then(|| watcher(unit));
-            self.systemctl(&["stop", "--no-block"], watcher.as_slice());
+            if is_watched(&self.state_dir, unit) {
+                self.systemctl(&["stop", "--no-block"], &[watcher(unit)]);
+            }
             self.cancel_retry(unit);
         }
     }

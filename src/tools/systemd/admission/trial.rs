@@ -59,12 +59,12 @@ impl Supervisor {
 
     /// Begins the trial of a unit that is about to start, if one was requested.
     pub(super) fn begin_trial(&self, unit: &str, terms: &Terms) {
-        let Some(directory) = self.state_dir.parent().filter(|_| self.is_trial_due(unit)) else {
-            return;
-        };
-
-        cancel(directory, unit);
-        self.write_trial(unit, &terms.to_string());
+        if let Some(directory) = self.state_dir.parent()
+            && self.is_trial_due(unit)
+        {
+            cancel(directory, unit);
+            self.write_trial(unit, &terms.to_string());
+        }
     }
 
     /// Begins the trial of a unit that an operator starts. It remains if the start has to wait for
@@ -74,10 +74,8 @@ impl Supervisor {
 
         // A supervisor is not on trial itself, and only passes the trial on.
         let is_anchor = self.of_anchor(unit).state_dir.exists();
-        self.write_trial(
-            unit,
-            &if is_anchor { String::new() } else { format!("{prefix}{}", settings.terms) },
-        );
+        let text = if is_anchor { String::new() } else { format!("{prefix}{}", settings.terms) };
+        self.write_trial(unit, &text);
     }
 
     fn write_trial(&self, unit: &str, text: &str) {
@@ -152,10 +150,10 @@ impl Supervisor {
         now: Time,
     ) {
         for (unit, look) in looks {
-            let text = fs::read_to_string(file(&self.state_dir, unit))
-                .ok()
-                .filter(|text| !text.is_empty());
-            let Some(text) = text else { continue };
+            let text = fs::read_to_string(file(&self.state_dir, unit)).unwrap_or_default();
+            if text.is_empty() {
+                continue;
+            }
             let Ok(mut terms) = text.trim_start_matches(UNTIL_READY).parse::<Terms>() else {
                 continue;
             };

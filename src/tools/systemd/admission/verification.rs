@@ -48,7 +48,7 @@ impl Supervisor {
     /// fails it.
     pub(super) fn fail_for_good(&self, unit: &str, stop: &StopSignal<'_>) -> ExitCode {
         // A supervisor that gives up stops its children itself, in order.
-        if self.lock_budget().is_none_or(|book| !book.account.closing) {
+        if self.lock_budget().is_none_or(|budget| !budget.account.closing) {
             self.stop_tree_if_essential(unit);
             self.stop_alone(unit);
         }

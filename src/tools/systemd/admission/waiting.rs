@@ -171,11 +171,8 @@ impl Supervisor {
             if stop.arrives_within(interval) {
                 return Outcome::Stopped;
             }
-            interval = (2 * interval).min(if is_long && is_down {
-                IDLE_INTERVAL
-            } else {
-                LONGEST_INTERVAL
-            });
+            let longest = if is_long && is_down { IDLE_INTERVAL } else { LONGEST_INTERVAL };
+            interval = (2 * interval).min(longest);
         }
 
         self.set_lingering(unit, false);
@@ -302,10 +299,12 @@ impl Supervisor {
     }
 
     fn judge(&self, wait: &Wait, state: &UnitState) -> Sibling {
-        let last_start = || self.lock_budget().and_then(|book| book.account.started_at(&wait.unit));
+        let last_start =
+            || self.lock_budget().and_then(|budget| budget.account.started_at(&wait.unit));
         let ready = Time(state.active_since() / 1000);
         let has_failed = state.is(ActiveState::Failed) || self.is_parked(&wait.unit);
         let has_failed_to_start = || has_failed && last_start().is_none_or(|start| ready < start);
+        // The order of the arms is their precedence.
         match wait.rule {
             // If systemd does not respond, the sibling may be in any state.
             _ if state.get("Id").is_empty() => Sibling::Starting,
@@ -336,9 +335,9 @@ impl Supervisor {
     /// child for the first time.
     fn is_starting_below(&self, unit: &str, state: &UnitState) -> bool {
         let below = self.of_anchor(unit);
-        let Some(book) = below.lock_budget() else { return false };
-        let is_over = book.account.over;
-        drop(book);
+        let Some(budget) = below.lock_budget() else { return false };
+        let is_over = budget.account.over;
+        drop(budget);
         let children: Vec<&str> = kept_down::children(unit, state.get("Wants")).collect();
         is_over
             || self.unit_states(&children).iter().any(|(name, child)| {

@@ -26,9 +26,10 @@ pub(super) fn recorder(
     directory: &Path,
 ) -> Vec<GeneratedUnit> {
     let modes = modes_of(units);
-    let Some(root) = units.first().filter(|_| read(tree).as_ref() != Some(&modes)) else {
+    let Some(root) = units.first() else { return Vec::new() };
+    if read(tree).as_ref() == Some(&modes) {
         return Vec::new();
-    };
+    }
 
     let stem = format!("woodward-mode-{}", head::name_of(tree).replace('@', "-"));
     let data = GeneratedUnit {
@@ -62,7 +63,8 @@ pub(crate) fn record_missing() {
 
     for (tree, units) in generated.iter().filter(|(tree, _)| tree.exists() && read(tree).is_none())
     {
-        let (file, modes) = (file(tree), serde_json::to_vec(&modes_of(units)).unwrap_or_default());
+        let file = file(tree);
+        let modes = serde_json::to_vec(&modes_of(units)).unwrap_or_default();
         if let Err(error) = atomic_file::replace_via(&hidden_temporary(&file), &file, &modes, 0o644)
         {
             print_stderr(format_args!(

@@ -75,6 +75,9 @@ pub(super) fn mount_dependency(file: &Path) -> Option<String> {
 
     // systemd rejects a path with `..`.
     let is_normalized = target.components().all(|part| part != std::path::Component::ParentDir);
-    let directory = target.parent().filter(|_| target != file && is_normalized)?;
+    if target == file || !is_normalized {
+        return None;
+    }
+    let directory = target.parent()?;
     Some(format!("RequiresMountsFor={}\n", escape::word(&directory.to_string_lossy())))
 }

@@ -84,10 +84,8 @@ pub fn run(args: &Args) -> ExitCode {
         settings => installed_tree_files(&settings.unwrap_or_default().trees).unwrap_or_default(),
     };
     trees.retain(|file| {
-        !is_enabled(&format!(
-            "woodward@{}.service",
-            file.file_stem().unwrap_or_default().to_string_lossy()
-        ))
+        let instance = file.file_stem().unwrap_or_default().to_string_lossy();
+        !is_enabled(&format!("woodward@{instance}.service"))
     });
     // A new file, such as a copy, must not take the unit names of a tree that may be running.
     trees.stable_sort_by_key(|file| !saved.contains_key(file));
@@ -299,6 +297,6 @@ fn log_message(text: &str) {
     print_stderr(text);
     if let Ok(mut log) = fs::OpenOptions::new().write(true).open("/dev/kmsg") {
         // There is nowhere left to report a failure to log.
-        drop(writeln!(log, "<3>{NAME}[{}]: {text}", std::process::id()));
+        let _ = writeln!(log, "<3>{NAME}[{}]: {text}", std::process::id());
     }
 }

@@ -54,7 +54,10 @@ pub(super) fn carry_over(
     last: &[GeneratedUnit],
     mut units: Vec<GeneratedUnit>,
 ) -> Result<Vec<GeneratedUnit>, String> {
-    let Some(root) = last.first().filter(|_| is_running(last)) else { return Ok(units) };
+    let Some(root) = last.first() else { return Ok(units) };
+    if !is_running(last) {
+        return Ok(units);
+    }
 
     let changes_mode = |old: &GeneratedUnit| {
         units.iter().any(|new| new.name == old.name && new.is_supervised() != old.is_supervised())

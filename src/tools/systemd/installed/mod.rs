@@ -213,8 +213,11 @@ pub(crate) fn forget_units(scope: Scope, names: &[&str]) {
 
 /// Returns the directory that contains the state directories of the anchors.
 pub(crate) fn runtime_directory(scope: Scope) -> PathBuf {
-    let of_user = std::env::var_os("XDG_RUNTIME_DIR").filter(|_| scope == Scope::User);
-    PathBuf::from(of_user.unwrap_or_else(|| "/run".into())).join("woodward-units")
+    let runtime = match std::env::var_os("XDG_RUNTIME_DIR") {
+        Some(of_user) if scope == Scope::User => PathBuf::from(of_user),
+        _ => PathBuf::from("/run"),
+    };
+    runtime.join("woodward-units")
 }
 
 /// Connects to the daemon of a supervised unit whose main process has the PID `keeper`.

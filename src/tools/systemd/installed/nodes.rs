@@ -58,8 +58,10 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
         // The names of the auxiliary services extend the name of the child's own service.
         names.stable_sort_by_key(|name| (!name.ends_with(".service"), name.len()));
         let Some(unit) = model.unit(&names[0]) else { continue };
-        let above =
-            parent(&path).map_or(Some(Default::default()), |above| supervisors.get(above).cloned());
+        let above = match parent(&path) {
+            Some(above) => supervisors.get(above).cloned(),
+            None => Some((Vec::new(), String::new())),
+        };
         let Some((mut position, state_directory)) = above else { continue };
 
         let started_through = names.iter().find(|name| wanted.contains_key(*name)).cloned();

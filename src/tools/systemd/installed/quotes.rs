@@ -57,20 +57,21 @@ impl Installed {
         let mut secrets = if is_private { arguments(unit, "ExecStart") } else { Vec::new() };
         for (_, word) in unit.words("Service", "Environment") {
             let text = unit.name.expand(&word.text).0;
-            let variable =
-                text.split_once('=').filter(|(name, _)| is_private || names_a_secret(name));
-            secrets.extend(variable.map(|(_, value)| value.to_owned()));
+            if let Some((name, value)) = text.split_once('=')
+                && (is_private || names_a_secret(name))
+            {
+                secrets.push(value.to_owned());
+            }
         }
 
         for line in unit.all("X-Woodward", "EnvironmentFile") {
             let path = unit.name.expand(line.value.trim_start_matches('-')).0;
             let bytes = safe_path::read(path.as_ref()).unwrap_or_default();
-            let variables = environment_file::values_of(&bytes).into_iter().flatten();
-            secrets.extend(
-                variables
-                    .filter(|(name, value)| names_a_secret(name) || value.len() >= 8)
-                    .map(|it| it.1),
-            );
+            for (name, value) in environment_file::values_of(&bytes).into_iter().flatten() {
+                if names_a_secret(&name) || value.len() >= 8 {
+                    secrets.push(value);
+                }
+            }
         }
 
         for line in unit.all("Service", "LoadCredential") {

@@ -1,6 +1,7 @@
 //! Translates the properties of units into the typed records of their children.
 
 use std::collections::HashMap;
+use std::path::Path;
 
 use woodward_engine::Time;
 
@@ -65,7 +66,7 @@ impl Installed {
         let disabled = self.disabled_units();
         let now = Moment::now();
 
-        let mut journal_queries = 0..MAX_JOURNAL_QUERIES;
+        let mut journal_queries = 0;
         let mut records = Vec::new();
         let mut down: HashMap<&str, Wanted> = HashMap::new();
         let mut awaited: HashMap<&str, &str> = HashMap::new();
@@ -79,37 +80,9 @@ impl Installed {
                 child.row.next = due_times.get(timer).cloned();
             }
 
-            if child.cause() == Some(&exits::unknown()) {
-                if child.state == State::Up && child.age(now) >= STEADY_AFTER {
-                    child.set_cause(None);
-                } else if let Some(cause) =
-                    journal_queries.next().and_then(|_| exits::last_exit(self.scope, &node.unit))
-                {
-                    child.set_cause(Some(cause));
-                }
-            }
-
+            self.add_cause_from_journal(node, &mut child, now, &mut journal_queries);
             let directory = runtime_directory(self.scope).join(&node.state_directory);
-            if child.state == State::Stopped && kept_down::has_finished(&directory, &node.unit) {
-                child.wanted = Wanted::Completed;
-                child.set_cause(Some(Cause::Ended { detail: "it has exited normally".to_owned() }));
-            }
-
-            let parked =
-                parking::reason(&directory, &node.unit).filter(|_| child.state == State::Stopped);
-            if let Some(detail) = parked {
-                child.row.state = State::Parked;
-                child.row.manual = false;
-                child.wanted = Wanted::Running;
-                child.set_cause(Some(Cause::Ended { detail }));
-            }
-
-            if child.state == State::Parked && stops::was_stopped(&directory, &node.unit) {
-                child.row.state = State::Stopped;
-                child.wanted = Wanted::Down;
-                child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
-            }
-
+            add_admission_notes(&directory, &node.unit, &mut child);
             if child.is_stopped_by_operator()
                 && node.started_through.iter().any(|it| disabled.contains(it))
             {
@@ -117,16 +90,12 @@ impl Installed {
                 child.set_cause(Some(Cause::Manual));
             }
 
-            let above = parent(&node.path).filter(|_| child.state == State::Stopped);
+            let above = if child.state == State::Stopped { parent(&node.path) } else { None };
             let own =
                 self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name).copied());
             if let Some(path) = own.or_else(|| awaited.get(above?).copied()) {
                 awaited.insert(&node.path, path);
-                child.row.state = State::Waiting;
-                child.row.waits_for = Some(path.to_owned());
-                child.row.manual = false;
-                child.wanted = Wanted::usual(child.kind, child.state);
-                child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
+                set_waiting_for(&mut child, path);
             }
 
             // A unit that has not begun to start has no timestamp for its wait.
@@ -191,6 +160,28 @@ impl Installed {
         Ok(records)
     }
 
+    /// Looks up a failure that only the journal knows, unless the child has long recovered from it.
+    /// `queries` counts the lookups of one reading.
+    fn add_cause_from_journal(
+        &self,
+        node: &Node,
+        child: &mut ChildState,
+        now: Moment,
+        queries: &mut usize,
+    ) {
+        if child.cause() != Some(&exits::unknown()) {
+            return;
+        }
+        if child.state == State::Up && child.age(now) >= STEADY_AFTER {
+            child.set_cause(None);
+        } else if *queries < MAX_JOURNAL_QUERIES {
+            *queries += 1;
+            if let Some(cause) = exits::last_exit(self.scope, &node.unit) {
+                child.set_cause(Some(cause));
+            }
+        }
+    }
+
     fn records_of_daemon(
         &self,
         node: &Node,
@@ -203,10 +194,15 @@ impl Installed {
         let root = ChildPath::new(&node.path).tree();
         for child in &mut rows {
             let row = &mut child.row;
-            let awaited = row.waits_for.as_mut().filter(|_| row.state == State::Waiting);
-            for path in awaited.into_iter().chain([&mut row.path]) {
-                path.replace_range(..path.find('/').unwrap_or(path.len()), root);
+            let set_root = |path: &mut String| {
+                path.replace_range(..path.find('/').unwrap_or(path.len()), root)
+            };
+            if let Some(awaited) = &mut row.waits_for
+                && row.state == State::Waiting
+            {
+                set_root(awaited);
             }
+            set_root(&mut row.path);
         }
 
         rows.retain(|child| is_within(&child.path, &node.path));
@@ -344,6 +340,36 @@ impl Installed {
     }
 }
 
+/// Corrects the record of a child by the notes that the admission keeps in `directory`, the state
+/// directory of its supervisor.
+fn add_admission_notes(directory: &Path, unit: &str, child: &mut ChildState) {
+    if child.state == State::Stopped && kept_down::has_finished(directory, unit) {
+        child.wanted = Wanted::Completed;
+        child.set_cause(Some(Cause::Ended { detail: "it has exited normally".to_owned() }));
+    }
+    if child.state == State::Stopped
+        && let Some(detail) = parking::reason(directory, unit)
+    {
+        child.row.state = State::Parked;
+        child.row.manual = false;
+        child.wanted = Wanted::Running;
+        child.set_cause(Some(Cause::Ended { detail }));
+    }
+    if child.state == State::Parked && stops::was_stopped(directory, unit) {
+        child.row.state = State::Stopped;
+        child.wanted = Wanted::Down;
+        child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
+    }
+}
+
+fn set_waiting_for(child: &mut ChildState, path: &str) {
+    child.row.state = State::Waiting;
+    child.row.waits_for = Some(path.to_owned());
+    child.row.manual = false;
+    child.wanted = Wanted::usual(child.kind, child.state);
+    child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
+}
+
 /// Sets when a child began to wait, in microseconds. 0 means that systemd has no such timestamp.
 fn set_wait_start(child: &mut ChildState, microseconds: u64, now: Moment) {
     let entered = Time(microseconds / 1000);
@@ -354,14 +380,13 @@ fn set_wait_start(child: &mut ChildState, microseconds: u64, now: Moment) {
 /// Returns the record that follows from a child's own unit.
 fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     let (state, wanted, cause) = standing(node, unit);
-    let entered = Time(
-        unit.number(match state {
-            State::Up | State::Done => "ActiveEnterTimestampMonotonic",
-            State::Starting | State::Backoff => STARTED_AT,
-            State::Stopping => "ActiveExitTimestampMonotonic",
-            State::Waiting | State::Stopped | State::Parked => STOPPED_AT,
-        }) / 1000,
-    );
+    let timestamp = match state {
+        State::Up | State::Done => "ActiveEnterTimestampMonotonic",
+        State::Starting | State::Backoff => STARTED_AT,
+        State::Stopping => "ActiveExitTimestampMonotonic",
+        State::Waiting | State::Stopped | State::Parked => STOPPED_AT,
+    };
+    let entered = Time(unit.number(timestamp) / 1000);
 
     let mut row = blank(&node.path);
     row.kind = match node.role {
@@ -379,9 +404,10 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     row.generation = unit.number(STARTED_AT) / 1000;
     row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
     row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
-    row.health = health::failing_checks(unit.get("StatusText"))
-        .filter(|_| state == State::Up)
-        .map(Into::into);
+    row.health = match state {
+        State::Up => health::failing_checks(unit.get("StatusText")).map(Into::into),
+        _ => None,
+    };
     row.manual = cause == Some(Cause::Manual);
 
     let mut child = ChildState::new(row);

@@ -202,14 +202,16 @@ impl Trees {
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, Failure> {
         let mut latest = self.latest.locked();
-        if let Some((_, snapshot)) =
-            latest.as_ref().filter(|(at, _)| clock::precise().saturating_sub(*at) < RECORD_LIFETIME)
+        if let Some((at, snapshot)) = &*latest
+            && clock::precise().saturating_sub(*at) < RECORD_LIFETIME
         {
             return Ok(snapshot.clone());
         }
 
         let mut snapshot = Snapshot::default();
-        self.installed.iter().try_for_each(|units| snapshot.add(units))?;
+        for units in &self.installed {
+            snapshot.add(units)?;
+        }
 
         let snapshot = Arc::new(snapshot);
         *latest = Some((clock::precise(), snapshot.clone()));
@@ -247,11 +249,10 @@ impl Trees {
             _ => match address.strip_prefix("/v1/status/") {
                 Some(top) => {
                     let report = snapshot()?.report.subtree(top);
-                    json!(
-                        Some(report)
-                            .filter(|report| !report.rows.is_empty())
-                            .ok_or_else(|| self.refusal(top))?
-                    )
+                    if report.rows.is_empty() {
+                        return Err(self.refusal(top));
+                    }
+                    json!(report)
                 }
                 None => return Err(self.refusal(asked)),
             },

@@ -32,8 +32,8 @@ impl Installed {
         let unit = states.get(node.started_through.as_deref()?)?;
         let began = |unit: &UnitProperties| unit.number("InactiveExitTimestampMonotonic");
         // Timers and sockets are not ordered after their supervisor.
-        let was_started =
-            began(unit) > if unit.get("Id") == node.unit { began(supervisor) } else { 0 };
+        let earliest = if unit.get("Id") == node.unit { began(supervisor) } else { 0 };
+        let was_started = began(unit) > earliest;
 
         let names = required_mounts(unit);
         let names = names.iter().map(String::as_str).filter(|name| *name != "-.mount");

@@ -117,23 +117,12 @@ impl Installed {
         }
 
         let scope = self.manager().scope_flag();
+        let unit_of = |path: &str| self.unit_of(path).unwrap_or(self.root_unit());
+        let start = |path: &str| format!("run systemctl{scope} start {}", unit_of(path));
         match unmet.cause.cause() {
-            Some(Cause::StoppedWith { path }) => {
-                format!(
-                    "run systemctl{scope} start {}",
-                    self.unit_of(path).unwrap_or(self.root_unit())
-                )
-            }
-            _ if unmet.cause.state == State::Stopped => {
-                format!(
-                    "run systemctl{scope} start {}",
-                    self.unit_of(path).unwrap_or(self.root_unit())
-                )
-            }
-            _ => format!(
-                "find the cause with journalctl{scope} -u {}",
-                self.unit_of(path).unwrap_or(self.root_unit())
-            ),
+            Some(Cause::StoppedWith { path }) => start(path),
+            _ if unmet.cause.state == State::Stopped => start(path),
+            _ => format!("find the cause with journalctl{scope} -u {}", unit_of(path)),
         }
     }
 }

@@ -147,7 +147,9 @@ impl Contents {
             safe_path::check_input(&full).map_err(cannot)?;
         }
         if !real.is_dir() {
-            self.files.extend(real.is_file().then(|| path.to_owned()));
+            if real.is_file() {
+                self.files.insert(path.to_owned());
+            }
             return Ok(());
         }
         if above.contains(&real) {
@@ -160,7 +162,9 @@ impl Contents {
 
         let entries: Vec<fs::DirEntry> =
             fs::read_dir(&full).and_then(Iterator::collect).map_err(cannot)?;
-        self.files.extend(entries.is_empty().then(|| path.to_owned()));
+        if entries.is_empty() {
+            self.files.insert(path.to_owned());
+        }
 
         above.push(real);
         for entry in entries {

@@ -48,7 +48,9 @@ impl Contents {
             let mentions = index.in_script(&text);
             let mut owners: Vec<&Path> =
                 file.ancestors().filter(|path| named.contains(path)).collect();
-            owners.extend(owners.is_empty().then_some(rest));
+            if owners.is_empty() {
+                owners.push(rest);
+            }
 
             for owner in owners {
                 let part = parts.entry(owner).or_default();
@@ -126,9 +128,12 @@ fn read(file: &Path, name: &Path) -> io::Result<(u64, String)> {
     result?;
 
     let name = fnv1a(name.as_os_str().as_encoded_bytes().iter().copied());
-    let text =
-        (about.len() <= MAX_SCRIPT_SIZE).then(|| fs::read_to_string(file).unwrap_or_default());
-    Ok((combine([name, content, (about.mode() & 0o100).into()]), text.unwrap_or_default()))
+    let text = if about.len() <= MAX_SCRIPT_SIZE {
+        fs::read_to_string(file).unwrap_or_default()
+    } else {
+        String::new()
+    };
+    Ok((combine([name, content, (about.mode() & 0o100).into()]), text))
 }
 
 fn combine(digests: impl IntoIterator<Item = u64>) -> u64 {

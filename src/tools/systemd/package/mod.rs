@@ -98,10 +98,8 @@ pub fn build(
     };
 
     let own = Path::new("usr/share").join(&name);
-    [Path::new(UNIT_DIR), &own]
-        .into_iter()
-        .try_for_each(|path| create_public_dirs(&root, path))
-        .map_err(cannot)?;
+    create_public_dirs(&root, Path::new(UNIT_DIR)).map_err(cannot)?;
+    create_public_dirs(&root, &own).map_err(cannot)?;
     fs::create_dir_all(&about).map_err(cannot)?;
     for unit in &units {
         let file = root.join(UNIT_DIR).join(&unit.name);
@@ -120,14 +118,14 @@ pub fn build(
         .map_err(cannot)?;
 
     let version = version.unwrap_or_else(|| version_at(SystemTime::now()));
-    let own = rendered.options.program == Path::new(PROGRAM);
-    let own = own.then_some(env!("CARGO_PKG_VERSION"));
+    let needs_woodward = rendered.options.program == Path::new(PROGRAM);
+    let woodward = needs_woodward.then_some(env!("CARGO_PKG_VERSION"));
     let list =
         |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     let is_native = rendered.rendering.units.iter().any(|unit| unit.name.ends_with(".target"));
     let systemd = is_native.then_some(crate::units::Release::OLDEST);
     let needs = |open: &str, close: &str| {
-        let woodward = own.map(|version| format!("woodward {open}>= {version}{close}"));
+        let woodward = woodward.map(|version| format!("woodward {open}>= {version}{close}"));
         let systemd = systemd.map(|release| format!("systemd {open}>= {release}{close}"));
         list(woodward.into_iter().chain(systemd).chain(dependencies.iter().cloned()).collect())
     };
@@ -165,9 +163,10 @@ pub fn build(
 /// Creates the directories of `below` with mode 0755, regardless of the caller's umask.
 fn create_public_dirs(root: &Path, below: &Path) -> std::io::Result<()> {
     fs::create_dir_all(root.join(below))?;
-    below.ancestors().try_for_each(|path| {
-        fs::set_permissions(root.join(path), std::os::unix::fs::PermissionsExt::from_mode(0o755))
-    })
+    for path in below.ancestors() {
+        fs::set_permissions(root.join(path), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 /// Runs the packaging script. Returns the exit code and the names of the package files.

@@ -128,11 +128,11 @@ fn referenced_paths(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
             // Take the longest path that exists, because file names may contain spaces.
             let mut ends: Vec<usize> = ends.chain([rest.len()]).collect();
             ends.reverse();
-            let path = ends
-                .iter()
-                .map(|&end| &rest[..end])
-                .find(|path| !path.is_empty() && here.join(path).exists());
-            found.extend(path.map(|path| normalize(Path::new(path))));
+            let mut candidates = ends.iter().map(|&end| &rest[..end]);
+            if let Some(path) = candidates.find(|path| !path.is_empty() && here.join(path).exists())
+            {
+                found.push(normalize(Path::new(path)));
+            }
         }
     }
     found

@@ -22,8 +22,10 @@ pub(super) async fn follow(path: &Path) -> Failure {
             DeviceEvent::Present(_) => "READY=1\nSTATUS=".to_owned(),
             DeviceEvent::Gone(how) => return gone.set(how),
         };
-        // Outside a unit there is no one to notify.
-        let _ = manager.as_ref().map(|manager| manager.tell(&text));
+        // Outside a unit there is no manager to notify.
+        if let Some(manager) = &manager {
+            let _ = manager.tell(&text);
+        }
     };
     device::watch(path.to_owned(), None, report).await;
     Failure::new(Code::Failed, format!("the device {} {}", path.display(), gone.get()))

@@ -77,9 +77,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
 
     let detection_time =
         health.start_after + health.every * health.misses + health.timeout + LEEWAY;
-    let reports_only = prober.options.reports_only;
-    let mut is_reported = false;
-    if !reports_only {
+    if !prober.options.reports_only {
         prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
     }
 
@@ -87,9 +85,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
-    let mut why = String::new();
-    let mut since = String::new();
-    let mut suspended = false;
+    let mut status = HealthStatus::new(prober);
     let dependencies = Dependencies::from_environment();
 
     loop {
@@ -118,11 +114,11 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
             continue;
         }
 
-        let bad = matches!(&next, HealthInput::CheckResult(_, Err(_)))
+        let is_in_doubt = matches!(&next, HealthInput::CheckResult(_, Err(_)))
             || watch.is_failing()
-            || suspended
+            || status.is_suspended
             || open.is_some();
-        let others = if bad {
+        let others = if is_in_doubt {
             tokio::select! {
                 biased;
                 () = prober.main_exited() => return,
@@ -143,67 +139,101 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         for action in actions {
             match action {
                 WatchAction::StartCheck(n) => {
-                    open = Some((
-                        n,
-                        start_check(
-                            &health.check,
-                            &prober.options,
-                            &last_observation,
-                            prober.main_pid(),
-                        ),
-                    ))
+                    let check = start_check(
+                        &health.check,
+                        &prober.options,
+                        &last_observation,
+                        prober.main_pid(),
+                    );
+                    open = Some((n, check));
                 }
                 WatchAction::CancelCheck => open = None,
-                WatchAction::Passed => {
-                    if std::mem::take(&mut is_reported) {
-                        print_stderr("<5>its health check succeeds again");
-                    }
-                    if !why.is_empty() {
-                        why.clear();
-                        prober.notify("STATUS=");
-                    }
-                    prober.notify("WATCHDOG=1");
-                }
-                WatchAction::Missed(reason) => {
-                    if why.is_empty() {
-                        since = rfc3339(clock::wall());
-                    }
-                    why = hide(&prober.secrets, &describe_failure(health, &reason));
-                    prober
-                        .notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}{SINCE}{since}"));
-                }
+                WatchAction::Passed => status.passed(),
+                WatchAction::Missed(reason) => status.missed(&describe_failure(health, &reason)),
                 WatchAction::Starved(figures) => print_stderr(format_args!(
-                    "{FAILING_PREFIX}{why}; starved, one grace period: {figures}"
+                    "{FAILING_PREFIX}{}; starved, one grace period: {figures}",
+                    status.why
                 )),
-                WatchAction::Unhealthy if reports_only => {
-                    if !std::mem::replace(&mut is_reported, true) {
-                        print_stderr(format_args!("<4>unhealthy: {why}; it keeps running"));
-                    }
-                }
+                WatchAction::Unhealthy if prober.options.reports_only => status.report_unhealthy(),
                 WatchAction::Unhealthy => {
-                    if trigger_watchdog(prober, &why, health.misses).await.is_break() {
+                    if trigger_watchdog(prober, &status.why, health.misses).await.is_break() {
                         return;
                     }
                 }
                 WatchAction::Excused(_) | WatchAction::Uncounted(_) | WatchAction::Failing => {}
-                WatchAction::Suspended => {
-                    suspended = true;
-                    why.clear();
-                    prober.notify(
-                        "STATUS=failed health checks cause no restart while a dependency is down",
-                    );
-                }
-                WatchAction::Resumed => {
-                    suspended = false;
-                    prober.notify("STATUS=");
-                }
+                WatchAction::Suspended => status.suspend(),
+                WatchAction::Resumed => status.resume(),
             }
         }
-
-        if suspended {
+        if status.is_suspended {
             // An excused check sends nothing, so keep the watchdog from expiring.
             prober.notify("WATCHDOG=1");
         }
+    }
+}
+
+/// Shows the results of the checks in the unit's status text and in its journal.
+struct HealthStatus<'a> {
+    prober: &'a Prober,
+    /// Why the last check has failed. It is empty after a success, and while a dependency is down.
+    why: String,
+    /// The time of the first failed check in a row.
+    since: String,
+    /// Whether the journal says that the service is unhealthy and keeps running.
+    is_reported: bool,
+    /// Whether failed checks are excused, because a dependency is down.
+    is_suspended: bool,
+}
+
+impl<'a> HealthStatus<'a> {
+    fn new(prober: &'a Prober) -> HealthStatus<'a> {
+        HealthStatus {
+            prober,
+            why: String::new(),
+            since: String::new(),
+            is_reported: false,
+            is_suspended: false,
+        }
+    }
+
+    fn passed(&mut self) {
+        if self.is_reported {
+            self.is_reported = false;
+            print_stderr("<5>its health check succeeds again");
+        }
+        if !self.why.is_empty() {
+            self.why.clear();
+            self.prober.notify("STATUS=");
+        }
+        self.prober.notify("WATCHDOG=1");
+    }
+
+    fn missed(&mut self, failure: &str) {
+        if self.why.is_empty() {
+            self.since = rfc3339(clock::wall());
+        }
+        self.why = hide(&self.prober.secrets, failure);
+        let HealthStatus { prober, why, since, .. } = self;
+        prober.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}{SINCE}{since}"));
+    }
+
+    fn report_unhealthy(&mut self) {
+        if !self.is_reported {
+            self.is_reported = true;
+            print_stderr(format_args!("<4>unhealthy: {}; it keeps running", self.why));
+        }
+    }
+
+    fn suspend(&mut self) {
+        self.is_suspended = true;
+        self.why.clear();
+        self.prober
+            .notify("STATUS=failed health checks cause no restart while a dependency is down");
+    }
+
+    fn resume(&mut self) {
+        self.is_suspended = false;
+        self.prober.notify("STATUS=");
     }
 }
 
@@ -346,7 +376,7 @@ impl Dependencies {
     }
 }
 
-/// Starts one health check. `last_look` keeps the previous observation of the file for a
+/// Starts one health check. `last_observation` keeps the previous observation of the file for a
 /// `--health-file` check.
 fn start_check<'a>(
     check: &'a Check,

@@ -391,18 +391,18 @@ fn run_command(
     command: &[OsString],
 ) -> Result<(), Failure> {
     prober.main = Some(Process::own().map_err(|error| cannot("inspect its own process", &error))?);
-    let taps = ProbePipes::for_probe(prober.probe.as_ref())
+    let pipes = ProbePipes::for_probe(prober.probe.as_ref())
         .map_err(|error| cannot("create a pipe", &error))?;
-    let meeting = taps.forwards_output(&prober).then(sidecar::meet).flatten();
+    let meeting = if pipes.forwards_output(&prober) { sidecar::meet() } else { None };
     let mut keep = prober.descriptors();
-    keep.extend(taps.descriptors());
+    keep.extend(pipes.descriptors());
     keep.extend(meeting.as_ref().map(AsRawFd::as_raw_fd));
 
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
         Side::Main => {
             // Keep the original standard error, so that later errors do not depend on the sidecar.
-            let complain = std::io::stderr().as_fd().try_clone_to_owned().map(std::fs::File::from);
-            for (writer, number) in &taps.writers {
+            let stderr = std::io::stderr().as_fd().try_clone_to_owned().map(std::fs::File::from);
+            for (writer, number) in &pipes.writers {
                 sidecar::put(writer, *number)
                     .map_err(|error| cannot("set up its descriptors", &error))?;
             }
@@ -414,14 +414,14 @@ fn run_command(
             let error = sidecar::execute(command, without);
             let program =
                 command.first().map(|word| word.display().to_string()).unwrap_or_default();
-            if let Ok(mut complain) = complain {
+            if let Ok(mut stderr) = stderr {
                 // There is nowhere left to report a failed write.
-                let _ = writeln!(complain, "cannot execute {program}: {error}");
+                let _ = writeln!(stderr, "cannot execute {program}: {error}");
             }
             std::process::exit(sidecar::CANNOT_EXECUTE.into());
         }
         Side::Aside => {
-            run_sidecar(prober, taps, meeting, health);
+            run_sidecar(prober, pipes, meeting, health);
             std::process::exit(0);
         }
     }
@@ -431,18 +431,18 @@ fn run_command(
 /// checks.
 fn run_sidecar(
     prober: Prober,
-    taps: ProbePipes,
+    pipes: ProbePipes,
     meeting: Option<UnixListener>,
     health: Option<Health>,
 ) {
     let Ok(runtime) = runtime() else { return };
     let signalled = Arc::new(Notify::new());
     let over = Arc::new(Notify::new());
-    let (states, newline) = taps.start_reading(&prober, &signalled, &over);
+    let (states, newline) = pipes.start_reading(&prober, &signalled, &over);
 
     runtime.block_on(async {
-        if let Some(meeting) =
-            meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok())
+        if let Some(meeting) = meeting
+            && let Ok(meeting) = tokio::net::UnixListener::from_std(meeting)
         {
             spawn(serve_drain_requests(meeting, states.clone()));
         }
@@ -498,7 +498,7 @@ struct ProbePipes {
 
 impl ProbePipes {
     fn for_probe(probe: Option<&Probe>) -> std::io::Result<ProbePipes> {
-        let mut taps = ProbePipes { writers: Vec::new(), readers: Vec::new() };
+        let mut pipes = ProbePipes { writers: Vec::new(), readers: Vec::new() };
         match probe {
             Some(Probe::Log(_)) => {
                 // If standard output and standard error are the same file, use one pipe for both to
@@ -506,21 +506,21 @@ impl ProbePipes {
                 let one = sidecar::one_output();
                 for number in if one { 1..=1 } else { 1..=2 } {
                     let (reader, writer) = sidecar::pipe()?;
-                    taps.readers.push((reader, number));
+                    pipes.readers.push((reader, number));
                     if one {
-                        taps.writers.push((writer.try_clone()?, 2));
+                        pipes.writers.push((writer.try_clone()?, 2));
                     }
-                    taps.writers.push((writer, number));
+                    pipes.writers.push((writer, number));
                 }
             }
             Some(Probe::Fd(number)) => {
                 let (reader, writer) = sidecar::pipe()?;
-                taps.readers.push((reader, *number));
-                taps.writers.push((sidecar::both_directions(&writer)?, *number));
+                pipes.readers.push((reader, *number));
+                pipes.writers.push((sidecar::both_directions(&writer)?, *number));
             }
             _ => {}
         }
-        Ok(taps)
+        Ok(pipes)
     }
 
     /// Returns whether the command's output passes through the sidecar.
