@@ -120,8 +120,11 @@ impl AbsentTrees {
         let mut trees: BTreeMap<String, Report> = BTreeMap::new();
         let mut memory = self.memory();
         for (id, tree) in &mut memory.trees {
-            tree.missed_at =
-                (!running.contains(id)).then(|| tree.missed_at.unwrap_or_else(clock::wall));
+            if running.contains(id) {
+                tree.missed_at = None;
+            } else {
+                tree.missed_at.get_or_insert_with(clock::wall);
+            }
         }
 
         for (id, tree) in memory.trees.iter().filter(|(id, _)| !running.contains(id)) {
@@ -136,11 +139,14 @@ impl AbsentTrees {
         for Recorded { report, is_lost } in recorded {
             // The rows that the console has seen are more complete than those that events leave
             // behind.
-            let is_seen = trees.get(&id(&report)).map(|seen| seen.rows.len() > 1);
+            let has_seen_children = trees.get(&id(&report)).map(|seen| seen.rows.len() > 1);
             let is_wanted = match report.condition() {
                 Condition::Failed => true,
-                Condition::Unknown => is_seen.map_or(is_lost, |has_rows| !has_rows),
-                _ => is_seen.is_some(),
+                Condition::Unknown => match has_seen_children {
+                    Some(has_seen_children) => !has_seen_children,
+                    None => is_lost,
+                },
+                _ => has_seen_children.is_some(),
             };
             if is_wanted {
                 trees.insert(id(&report), report);
@@ -150,9 +156,10 @@ impl AbsentTrees {
         let mut all = Report::default();
         for (id, mut report) in trees {
             // The last event of a quiet tree can be days older than the death of its woodward.
-            let missed_at = memory.trees.get(&id).and_then(|tree| tree.missed_at);
-            let missed_at = missed_at.filter(|_| report.condition() == Condition::Unknown);
-            if let Some((root, at)) = report.rows.first_mut().zip(missed_at) {
+            if let Some(at) = memory.trees.get(&id).and_then(|tree| tree.missed_at)
+                && report.condition() == Condition::Unknown
+                && let Some(root) = report.rows.first_mut()
+            {
                 root.since = rfc3339(at);
             }
             all.extend(report);

@@ -195,7 +195,9 @@ impl Access {
             )
         };
         let changes = !matches!(*method, Method::GET | Method::HEAD);
-        if let Some(origin) = text(header::ORIGIN).filter(|_| changes) {
+        if let Some(origin) = text(header::ORIGIN)
+            && changes
+        {
             let authority = origin.split_once("://").map_or("", |(_, authority)| authority);
             if !authority.eq_ignore_ascii_case(host) {
                 return Err(elsewhere());
@@ -230,7 +232,8 @@ impl Access {
         // A proxy with its own password prompt forwards those credentials, which are not valid
         // here. Checking them would also delay every request of a logged-in page.
         let is_known = by_proxy.is_some() || session.is_some() && is_from_browser(headers);
-        if let Some(credentials) = authorization.filter(|_| !is_known)
+        if let Some(credentials) = authorization
+            && !is_known
             && let Some(name) = self.user_from_authorization(credentials, from).await
         {
             return Some(Visitor {
@@ -279,9 +282,9 @@ impl Access {
 
         let token =
             headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let shown =
+        let has_token =
             visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
-        if changes && !visitor.has_credentials && !shown {
+        if changes && !visitor.has_credentials && !has_token {
             let problem = ApiError::with_code(
                 Code::NotPermitted,
                 "cannot do that: this page belongs to an earlier login session",
@@ -321,8 +324,8 @@ impl Access {
 
         match known {
             Some(name) => {
-                Ok(self
-                    .set_cookie_header(&self.sessions.begin(&name, self.password_version(&name)).0))
+                let (cookie, _) = self.sessions.begin(&name, self.password_version(&name));
+                Ok(self.set_cookie_header(&cookie))
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,

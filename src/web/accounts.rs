@@ -149,6 +149,7 @@ impl Accounts {
         match parsed {
             Some(parsed) => Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok(),
             None => {
+                // This takes as long as a verification, so the time does not reveal the account.
                 let _ = hash_password(password);
                 false
             }
@@ -162,9 +163,9 @@ pub fn usual() -> PathBuf {
     let own =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || own("HOME").map(|home| home.join(".config"));
-    if nix::unistd::geteuid().is_root() { None } else { own("XDG_CONFIG_HOME").or_else(home) }
-        .unwrap_or_else(|| PathBuf::from("/etc"))
-        .join("woodward/web-accounts")
+    let of_user =
+        if nix::unistd::geteuid().is_root() { None } else { own("XDG_CONFIG_HOME").or_else(home) };
+    of_user.unwrap_or_else(|| PathBuf::from("/etc")).join("woodward/web-accounts")
 }
 
 /// Adds an account, or replaces the one with this name. Without a password, the user can only log

@@ -83,12 +83,14 @@ impl Histories {
         let mut words =
             vec!["woodward".to_owned(), "run".to_owned(), "-d".to_owned(), text(&source.file)];
         for (flag, path) in [("--socket", &self.socket), ("--state", &self.state)] {
-            words.extend(path.iter().flat_map(|path| [flag.to_owned(), text(path)]));
+            if let Some(path) = path {
+                words.extend([flag.to_owned(), text(path)]);
+            }
         }
         // The values of variables may be secrets.
-        words.extend(
-            source.vars.iter().flat_map(|(name, _)| ["--var".to_owned(), format!("{name}=VALUE")]),
-        );
+        for (name, _) in &source.vars {
+            words.extend(["--var".to_owned(), format!("{name}=VALUE")]);
+        }
         Some(shell_quote(&words))
     }
 }

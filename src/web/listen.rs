@@ -113,13 +113,12 @@ async fn accept(
         let ready = ready.clone();
         spawn(async move {
             let stream: Box<dyn Stream> = match tls {
-                None if tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.readable())
-                    .await
-                    .is_err() =>
-                {
-                    return;
+                None => {
+                    if tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.readable()).await.is_err() {
+                        return;
+                    }
+                    Box::new(Counted::new(stream, tickets))
                 }
-                None => Box::new(Counted::new(stream, tickets)),
                 Some(tls) => {
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
                         Ok(Ok(stream)) => Box::new(Counted::new(stream, tickets)),

@@ -135,7 +135,10 @@ impl Live {
             let known = reports.iter().flat_map(|tree| &tree.report.rows).map(|row| &row.path);
             known.filter(|path| paths.contains(&path.as_str())).cloned().collect()
         };
-        (!chosen.is_empty()).then_some(Stored { histories, running, paths: chosen })
+        if chosen.is_empty() {
+            return None;
+        }
+        Some(Stored { histories, running, paths: chosen })
     }
 
     /// Returns the event which tells a page that no daemon answers.
@@ -293,8 +296,8 @@ impl Live {
             tokio::select! {
                 fact = facts.recv() => {
                     let mut next = fact;
-                    let crowd = sleep(EVENT_BATCH_TIME);
-                    tokio::pin!(crowd);
+                    let batch_end = sleep(EVENT_BATCH_TIME);
+                    tokio::pin!(batch_end);
                     loop {
                         match next {
                             // Events were dropped, so send the full status to every page again.
@@ -306,7 +309,10 @@ impl Live {
                             Some(Err(problem)) => return Err(problem),
                             None => return Ok(None),
                         }
-                        next = tokio::select! { fact = facts.recv() => fact, () = &mut crowd => break };
+                        next = tokio::select! {
+                            fact = facts.recv() => fact,
+                            () = &mut batch_end => break,
+                        };
                     }
                 }
                 () = self.refresh.notified() => known = None,

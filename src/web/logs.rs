@@ -104,7 +104,8 @@ impl LogQuery {
                 failure.message.replacen("--grep", "the pattern", 1),
             )
         })?;
-        let (since, until) = (self.since.unwrap_or(0), self.until.unwrap_or(u64::MAX));
+        let since = self.since.unwrap_or(0);
+        let until = self.until.unwrap_or(u64::MAX);
         if since > until {
             return Err(ApiError::with_code(
                 Code::Usage,
@@ -163,16 +164,15 @@ impl LogQuery {
         let mut memory = Vec::new();
         let mut stores = Vec::new();
         let mut histories = Vec::new();
-        let silent = answers.silent.iter().filter(|_| self.path.is_empty());
-        let mut warnings: Vec<String> = silent.map(|problem| problem.error.clone()).collect();
+        let mut warnings = Vec::new();
+        if let Some(silent) = &answers.silent
+            && self.path.is_empty()
+        {
+            warnings.push(silent.error.clone());
+        }
         for (Endpoint { socket, .. }, paths) in &sources {
-            match client::ask::<Vec<Line>>(
-                Method::GET,
-                socket,
-                &format!("/v1/logs?path={paths}&n={ALL_LINES}"),
-            )
-            .await
-            {
+            let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}");
+            match client::ask::<Vec<Line>>(Method::GET, socket, &uri).await {
                 Ok(lines) => memory.extend(lines),
                 Err(problem) if sources.len() == 1 => return Err(problem),
                 Err(problem) => {
@@ -185,13 +185,8 @@ impl LogQuery {
             if target::redirection().is_some() {
                 continue;
             }
-            match client::ask::<Vec<Store>>(
-                Method::GET,
-                socket,
-                &format!("/v1/logs/stores?path={paths}"),
-            )
-            .await
-            {
+            let uri = format!("/v1/logs/stores?path={paths}");
+            match client::ask::<Vec<Store>>(Method::GET, socket, &uri).await {
                 Ok(more) => stores.extend(more),
                 Err(problem) => {
                     warnings.push(format!("only recent lines are searched: {}", problem.error))
@@ -200,9 +195,11 @@ impl LogQuery {
 
             let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
             let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
-            histories.extend(
-                history.map(|setting| setting.value).filter(|directory| !directory.is_empty()),
-            );
+            if let Some(history) = history
+                && !history.value.is_empty()
+            {
+                histories.push(history.value);
+            }
         }
 
         if target::redirection().is_some() {

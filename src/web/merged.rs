@@ -135,14 +135,14 @@ impl MergedQuery<'_> {
             });
         }
 
-        let (news, mut coming) = mpsc::channel(256);
+        let (merged, mut coming) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         let mut first = Vec::new();
         for (answer, received) in successes_or_first_error(received)? {
             followers.spawn(boxed(forward_new_lines(
                 answer,
                 AlreadySent::from_items(&received),
-                news.clone(),
+                merged.clone(),
             )));
             first.push(received);
         }
@@ -178,7 +178,10 @@ pub(super) fn successes_or_first_error<T>(
             Err(problem) => refused = refused.or(Some(problem)),
         }
     }
-    refused.filter(|_| all.is_empty()).map_or(Ok(all), Err)
+    match refused {
+        Some(problem) if all.is_empty() => Err(problem),
+        _ => Ok(all),
+    }
 }
 
 /// Forwards the lines from one daemon that have not been sent already, and then `None` when its
@@ -186,18 +189,18 @@ pub(super) fn successes_or_first_error<T>(
 async fn forward_new_lines(
     answer: Response<Incoming>,
     seen: AlreadySent,
-    news: mpsc::Sender<Option<String>>,
+    merged: mpsc::Sender<Option<String>>,
 ) {
     let (sender, mut lines) = mpsc::channel(64);
     let read = async move { client::lines(answer, &sender).await };
     let pass = async {
         while let Some(Ok(line)) = lines.recv().await {
-            if seen.is_new(&line) && news.send(Some(line)).await.is_err() {
+            if seen.is_new(&line) && merged.send(Some(line)).await.is_err() {
                 return;
             }
         }
         // The client may have disconnected.
-        let _ = news.send(None).await;
+        let _ = merged.send(None).await;
     };
     tokio::join!(read, pass);
 }

@@ -55,10 +55,8 @@ impl AllProblems {
 
     fn of_list(list: ProblemList, first_tree: &str) -> AllProblems {
         let tree = |path: &str| {
-            Some(ChildPath::new(path).tree())
-                .filter(|id| !id.is_empty())
-                .unwrap_or(first_tree)
-                .to_owned()
+            let id = ChildPath::new(path).tree();
+            if id.is_empty() { first_tree.to_owned() } else { id.to_owned() }
         };
         AllProblems {
             problems: list

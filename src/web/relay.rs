@@ -206,6 +206,16 @@ pub async fn relay(
         return query_all(MergedQuery { address, params: &params }, &there, away).await;
     }
 
+    forward_to_first(&route.method, &uri, &there, away).await
+}
+
+/// Returns the response of the first daemon that has the resource.
+async fn forward_to_first(
+    method: &Method,
+    uri: &str,
+    there: &[Endpoint],
+    away: Option<ApiError>,
+) -> Result<Response, ApiError> {
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away.unwrap_or_else(|| {
         ApiError::with_code(
@@ -213,8 +223,8 @@ pub async fn relay(
             "cannot handle the request: no daemon provides this resource",
         )
     });
-    for endpoint in &there {
-        match client::open(route.method.clone(), &endpoint.socket, &uri).await {
+    for endpoint in there {
+        match client::open(method.clone(), &endpoint.socket, uri).await {
             Ok(answer) => {
                 let kind = answer.headers().get(header::CONTENT_TYPE).cloned();
                 let body = Body::new(answer.into_body());
@@ -239,7 +249,9 @@ async fn query_all(
     there: &[Endpoint],
     mut away: Option<ApiError>,
 ) -> Result<Response, ApiError> {
-    if let (true, Some(away)) = (there.is_empty(), &away) {
+    if there.is_empty()
+        && let Some(away) = &away
+    {
         return Err(away.clone());
     }
     match question.address {
@@ -297,7 +309,9 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
             json!({ "trees": trees, "forecasts": forecasts, "problem": problem, "revisions": revisions }),
         );
     }
-    all.extend(away.map(|problem| json!({ "trees": [], "forecasts": [], "problem": problem })));
+    if let Some(problem) = away {
+        all.push(json!({ "trees": [], "forecasts": [], "problem": problem }));
+    }
     Value::Array(all)
 }
 
@@ -312,8 +326,11 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, ApiError> {
         while let Some(line) = lines.recv().await {
             // A preview can also have events, such as the notice about a tree that is still
             // invalid.
-            let step = serde_json::from_str::<Value>(&line?).ok();
-            steps.extend(step.filter(|step| step["what"] == "forecast"));
+            if let Ok(step) = serde_json::from_str::<Value>(&line?)
+                && step["what"] == "forecast"
+            {
+                steps.push(step);
+            }
         }
         Ok(steps)
     };

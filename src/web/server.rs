@@ -348,7 +348,9 @@ async fn forward_to_daemon(
         .await
         .map_err(relay::error_response)?;
     let is_about_all = query.iter().all(|(name, path)| name != "path" || path.is_empty());
-    if let Some(recorded) = recorded.as_ref().filter(|_| !is_about_all || answers.is_err()) {
+    if let Some(recorded) = &recorded
+        && (!is_about_all || answers.is_err())
+    {
         return Ok(Json(recorded).into_response());
     }
     let answers = answers.map_err(relay::error_response)?;

@@ -60,8 +60,9 @@ pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
                     Ok(Some(Err(error))) => return client.abort(error),
                     Ok(Some(Ok(frame))) => {
                         let data = frame.into_data().unwrap_or_default();
-                        is_between_lines =
-                            data.last().map_or(is_between_lines, |byte| *byte == b'\n');
+                        if let Some(byte) = data.last() {
+                            is_between_lines = *byte == b'\n';
+                        }
                         data
                     }
                     Err(_) if is_between_lines => Bytes::from_static(filler),
@@ -142,10 +143,12 @@ impl PolledStreams {
         loop {
             sleep(POLL_TIMEOUT).await;
             let mut all = self.0.locked();
-            if !all.get_mut(&id).is_some_and(|stream| std::mem::take(&mut stream.was_polled)) {
+            let Some(stream) = all.get_mut(&id) else { return };
+            if !stream.was_polled {
                 all.remove(&id);
                 return;
             }
+            stream.was_polled = false;
         }
     }
 

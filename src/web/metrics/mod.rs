@@ -461,7 +461,8 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     };
     let seconds = |us: u64| us as f64 / 1e6;
     let bytes = |bytes: u64| bytes as f64;
-    let (counter, gauge) = (MetricType::Counter, MetricType::Gauge);
+    let counter = MetricType::Counter;
+    let gauge = MetricType::Gauge;
 
     family(
         "woodward_child_readiness_seconds",
@@ -588,10 +589,10 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         MetricType::Gauge,
         "Fencing token of a failover group, on the node that runs it.",
     );
-    let owned =
-        |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
-    for (group, node, epoch) in cluster_status.groups.iter().filter_map(owned) {
-        page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
+    for Part { group, node, epoch, .. } in &cluster_status.groups {
+        if let Some(node) = node {
+            page.sample("", &[cluster, ("group", group), ("node", node)], *epoch as f64);
+        }
     }
 
     page.family("woodward_cluster_store_up", MetricType::Gauge, "1 if an etcd member is usable.");
