@@ -43,7 +43,8 @@ impl DeadMan {
             if let Some(why) = &error {
                 tracing::warn!(%why, "cannot call dead_man_url");
             }
-            sleep_until(start + if error.is_some() { every.min(RETRY_AFTER) } else { every }).await;
+            let interval = if error.is_some() { every.min(RETRY_AFTER) } else { every };
+            sleep_until(start + interval).await;
         }
     }
 }

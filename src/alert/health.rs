@@ -46,7 +46,11 @@ impl Health {
     pub(super) fn note(&self, error: Option<&impl Display>) {
         let mut status = self.0.locked();
         status.error = error.map(ToString::to_string);
-        status.failing_since = error.map(|_| status.failing_since.unwrap_or_else(clock::wall));
+        if error.is_some() {
+            status.failing_since.get_or_insert_with(clock::wall);
+        } else {
+            status.failing_since = None;
+        }
     }
 
     pub(super) fn count_lost(&self, count: u64) {

@@ -160,7 +160,10 @@ impl Tester {
 impl Settings {
     /// Returns why mail cannot be sent with these settings, if so.
     pub(crate) fn mail_error(&self) -> Option<String> {
-        let url = self.smtp.as_ref().filter(|_| !self.to.is_empty())?;
+        let url = self.smtp.as_ref()?;
+        if self.to.is_empty() {
+            return None;
+        }
         #[cfg(feature = "smtp")]
         let why =
             smtp::Server::new(url, &Settings { to: rejoin_addresses(&self.to), ..self.clone() })
@@ -258,7 +261,9 @@ impl Alerter {
         monitor: Monitor,
     ) -> Tester {
         let mut transports = self.transports();
-        transports.extend(dead_man.map(|switch| (switch.transport.clone(), switch.health.clone())));
+        if let Some(switch) = dead_man {
+            transports.push((switch.transport.clone(), switch.health.clone()));
+        }
         Tester {
             node: self.settings.node.clone(),
             transports,
@@ -287,9 +292,9 @@ impl Alerter {
 fn rejoin_addresses(parts: &[String]) -> Vec<String> {
     let mut whole: Vec<String> = Vec::new();
     for part in parts {
-        match whole.last_mut().filter(|last| last.matches('"').count() % 2 == 1) {
-            Some(open) => *open += &format!(", {part}"),
-            None => whole.push(part.clone()),
+        match whole.last_mut() {
+            Some(last) if last.matches('"').count() % 2 == 1 => *last += &format!(", {part}"),
+            _ => whole.push(part.clone()),
         }
     }
     whole

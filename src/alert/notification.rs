@@ -39,7 +39,7 @@ pub(crate) struct Alert {
     /// The start of the problem, in milliseconds since 1970.
     pub since: u64,
     pub severity: Severity,
-    pub course: AlertResolution,
+    pub resolution: AlertResolution,
 }
 
 /// One alert message.
@@ -80,7 +80,7 @@ impl Notification {
             runbook: None,
             since: at,
             severity: Severity::Info,
-            course: AlertResolution::Once,
+            resolution: AlertResolution::Once,
         };
 
         Notification {

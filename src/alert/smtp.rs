@@ -217,21 +217,21 @@ fn default_hello(node: &str) -> String {
 /// others.
 pub(super) async fn send(
     server: &Server,
-    me: &Settings,
+    settings: &Settings,
     notification: &Notification,
     reached: &mut Vec<String>,
 ) -> Result<Receipt, DeliveryError> {
-    let from = me.from.clone().unwrap_or_else(|| default_sender(&me.node));
+    let from = settings.from.clone().unwrap_or_else(|| default_sender(&settings.node));
     let to: Result<Vec<lettre::Address>, String> =
-        me.to.iter().map(|to| bare_address(to)).collect();
+        settings.to.iter().map(|to| bare_address(to)).collect();
     let mut to = to.map_err(DeliveryError::Refused)?;
     to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
     let sender = bare_address(&from).map_err(DeliveryError::Refused)?;
 
     // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail
     // without them.
-    let head = date_and_id_headers(clock::wall(), &me.node, sender.domain());
-    let text = (head + &notification.to_email(&me.to, Some(&from))).replace('\n', "\r\n");
+    let head = date_and_id_headers(clock::wall(), &settings.node, sender.domain());
+    let text = (head + &notification.to_email(&settings.to, Some(&from))).replace('\n', "\r\n");
     let envelope = |to: Vec<lettre::Address>| {
         Envelope::new(Some(sender.clone()), to)
             .map_err(|error| DeliveryError::Refused(error.to_string()))
@@ -252,10 +252,9 @@ pub(super) async fn send(
         Err(error) => return Err(DeliveryError::Unreachable(server.explain(&error))),
     };
 
-    let mut later = refusal.is_transient().then(|| refusal.to_string());
+    let mut later = None;
     let mut rejected = Vec::new();
     if to.len() > 1 {
-        later = None;
         for address in to {
             match transport.send_raw(&envelope(vec![address.clone()])?, text.as_bytes()).await {
                 Ok(_) => reached.push(address.to_string()),
@@ -266,8 +265,9 @@ pub(super) async fn send(
                 Err(why) => later = Some(format!("{address}: {why}")),
             }
         }
+    } else if refusal.is_transient() {
+        later = Some(refusal.to_string());
     }
-
     match later {
         None if !reached.is_empty() => {
             let accepted = format!("accepted for {}", reached.join(", "));

@@ -76,8 +76,8 @@ impl Transport {
             _ => Ok(()),
         };
         match self {
-            Transport::Sendmail(_, me, _) => {
-                exists(&me.sendmail, "; install a mail program or set smtp")
+            Transport::Sendmail(_, settings, _) => {
+                exists(&settings.sendmail, "; install a mail program or set smtp")
             }
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, _) => server.transport().map(drop),
@@ -123,16 +123,18 @@ impl Transport {
         reached: &mut Vec<String>,
     ) -> Result<Receipt, DeliveryError> {
         match self {
-            Transport::Sendmail(os, me, deliveries) => {
-                let mut command = me.sendmail.clone();
+            Transport::Sendmail(os, settings, deliveries) => {
+                let mut command = settings.sendmail.clone();
                 command.extend(["-t".to_owned(), "-i".to_owned()]);
-                let email = notification.to_email(&me.to, me.from.as_deref());
+                let email = notification.to_email(&settings.to, settings.from.as_deref());
                 receipt(run_sendmail(os.as_ref(), &command, email, deliveries).await)
             }
             #[cfg(feature = "smtp")]
-            Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached))
-                .await
-                .map_err(|error| server.check_scheme(error)),
+            Transport::Smtp(server, settings) => {
+                in_time(smtp::send(server, settings, notification, reached))
+                    .await
+                    .map_err(|error| server.check_scheme(error))
+            }
             Transport::Webhook(webhook) => in_time(webhook.post(notification)).await,
             Transport::DeadMan(webhook) => in_time(webhook.ping()).await,
             Transport::Command(os, command) => {
@@ -232,8 +234,10 @@ async fn run_without_keeper(
     let mut child = program.envs(variables).stdin(Stdio::piped()).spawn()?;
 
     let exit = spawn_blocking(move || {
-        // The program need not read the message, and its exit status is the result.
-        let _ = child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
+        if let Some(mut pipe) = child.stdin.take() {
+            // The program need not read the message, and its exit status is the result.
+            let _ = pipe.write_all(input.as_bytes());
+        }
         child.wait()
     });
     let exit = exit.await??;

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use super::full_disk::full_mount_points;
 use super::ledger::Item;
 use super::message;
-use super::state::State;
+use super::state::MonitorState;
 use super::tracker::Label;
 use super::{Attachment, Options};
 use crate::alert::Alerter;
@@ -54,7 +54,7 @@ fn news_of(items: &[Item]) -> News {
 }
 
 pub(super) struct Courier {
-    post: Alerter,
+    alerter: Alerter,
     progress: Vec<Progress>,
     attachment: Attachment,
     pub attempts: JoinSet<Attempt>,
@@ -63,9 +63,9 @@ pub(super) struct Courier {
 impl Courier {
     /// Gives `state` a ledger for each channel, and drops those of channels that are no longer
     /// configured.
-    pub(super) fn new(post: Alerter, state: &mut State, options: &Options) -> Courier {
+    pub(super) fn new(alerter: Alerter, state: &mut MonitorState, options: &Options) -> Courier {
         let mut earlier = std::mem::take(&mut state.ledgers);
-        for transport in post.channels.iter().map(|channel| &channel.transport) {
+        for transport in alerter.channels.iter().map(|channel| &channel.transport) {
             let mut ledger = earlier.remove(transport.name()).unwrap_or_default();
             ledger.renews = transport.needs_reminders();
             ledger.is_text = transport.is_text();
@@ -74,13 +74,18 @@ impl Courier {
             state.ledgers.insert(transport.name().to_owned(), ledger);
         }
 
-        let progress = vec![Progress::default(); post.channels.len()];
-        Courier { post, progress, attachment: options.attachment.clone(), attempts: JoinSet::new() }
+        let progress = vec![Progress::default(); alerter.channels.len()];
+        Courier {
+            alerter,
+            progress,
+            attachment: options.attachment.clone(),
+            attempts: JoinSet::new(),
+        }
     }
 
     /// Counts one lost alert for each mention of a channel.
     pub(super) fn count_lost(&self, names: &[String]) {
-        for channel in self.post.channels.iter() {
+        for channel in self.alerter.channels.iter() {
             let count = names.iter().filter(|name| *name == channel.transport.name()).count();
             channel.health.count_lost(count as u64);
         }
@@ -91,7 +96,7 @@ impl Courier {
     pub(super) fn send(
         &mut self,
         now: u64,
-        state: &mut State,
+        state: &mut MonitorState,
         runtime: Option<&Handle>,
         is_last: bool,
     ) -> bool {
@@ -99,10 +104,12 @@ impl Courier {
         let mut has_news = false;
 
         for (index, (channel, progress)) in
-            self.post.channels.iter().zip(&mut self.progress).enumerate()
+            self.alerter.channels.iter().zip(&mut self.progress).enumerate()
         {
-            let ledger = state.ledgers.get_mut(channel.transport.name());
-            let Some(ledger) = ledger.filter(|_| !progress.is_busy) else { continue };
+            let Some(ledger) = state.ledgers.get_mut(channel.transport.name()) else { continue };
+            if progress.is_busy {
+                continue;
+            }
             progress
                 .partial
                 .retain(|(news, _)| news.iter().all(|(key, _)| ledger.has_announced(key)));
@@ -114,11 +121,12 @@ impl Courier {
             let lacks_space = items.iter().any(|item| item.problem.fault.lacks_space);
             let full_disks = if lacks_space { full_mount_points() } else { Vec::new() };
             let context = message::Context {
-                node: &self.post.settings.node,
-                cluster: &self.post.settings.cluster,
+                node: &self.alerter.settings.node,
+                cluster: &self.alerter.settings.cluster,
                 wall: &|at| wall.saturating_sub(now.saturating_sub(at)),
-                lines: &|path| {
-                    runtime.map_or_else(|| self.attachment.lines.clone(), |it| last_lines(it, path))
+                lines: &|path| match runtime {
+                    Some(runtime) => last_lines(runtime, path),
+                    None => self.attachment.lines.clone(),
                 },
                 runbook: &|path| runbooks.get(path).or(self.attachment.runbook.as_ref()).cloned(),
                 full_disks: &full_disks,
@@ -140,8 +148,13 @@ impl Courier {
                 match &result {
                     Ok(()) => channel.health.count_lost(notification.lost - lost),
                     Err(why) => {
-                        let way = channel.transport.name();
-                        tracing::warn!(way, subject = notification.subject, %why, "cannot deliver a message");
+                        let name = channel.transport.name();
+                        tracing::warn!(
+                            way = name,
+                            subject = notification.subject,
+                            %why,
+                            "cannot deliver a message"
+                        );
                     }
                 }
                 Attempt { channel: index, items, lost, result, reached }
@@ -152,10 +165,15 @@ impl Courier {
     }
 
     /// Enters the result of an attempt in its ledger, and returns whether it has succeeded.
-    pub(super) fn complete(&mut self, now: u64, state: &mut State, attempt: Attempt) -> bool {
+    pub(super) fn complete(
+        &mut self,
+        now: u64,
+        state: &mut MonitorState,
+        attempt: Attempt,
+    ) -> bool {
         let progress = &mut self.progress[attempt.channel];
         progress.is_busy = false;
-        let name = self.post.channels[attempt.channel].transport.name();
+        let name = self.alerter.channels[attempt.channel].transport.name();
         let Some(ledger) = state.ledgers.get_mut(name) else { return false };
 
         let Err(error) = attempt.result else {

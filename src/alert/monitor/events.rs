@@ -184,16 +184,9 @@ impl EventReader {
                     Event::JobMissed { planned: false, dependency: None, .. }
                 ) =>
             {
-                tracker.note_event(
-                    now,
-                    RowFault::new(
-                        path,
-                        ProblemKind::JobMissed,
-                        false,
-                        format!("It {}.", event.text),
-                    )
-                    .into(),
-                );
+                let cause = format!("It {}.", event.text);
+                let fault = RowFault::new(path, ProblemKind::JobMissed, false, cause);
+                tracker.note_event(now, fault.into());
             }
             EventKind::JobFailed
                 if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) =>
@@ -205,18 +198,18 @@ impl EventReader {
             }
             EventKind::Done => {
                 self.failed_runs.remove(path);
-                self.has_caught_up.extend(self.behind.remove(path).map(|_| path.clone()));
+                if self.behind.remove(path).is_some() {
+                    self.has_caught_up.insert(path.clone());
+                }
             }
             EventKind::ProblemOpened => {
                 self.failed_runs.remove(path);
             }
             EventKind::TreeEnded => {
                 let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
-                self.lost_runs.extend(
-                    lost.map(|(job, text)| {
-                        lost_run(job, text, "on the node that has the group now")
-                    }),
-                );
+                for (job, text) in lost {
+                    self.lost_runs.push(lost_run(job, text, "on the node that has the group now"));
+                }
                 self.failed_runs.retain(|job, _| !is_within(job, path));
             }
             _ => {}
@@ -270,7 +263,9 @@ impl EventReader {
                         self.deployed.remove(&failing);
                     }
                 }
-                _ => _ = self.deploys.remove(path),
+                _ => {
+                    self.deploys.remove(path);
+                }
             },
             EventKind::Revision
                 if matches!(
@@ -303,28 +298,23 @@ impl EventReader {
                 self.ended.remove(path);
             }
             EventKind::TreeEnded => {
-                let fault = |cause| {
-                    RowFault::new(
-                        path,
-                        ProblemKind::TreeEnded,
-                        true,
-                        format!("It gave up: {cause}."),
-                    )
-                };
-                self.ended
-                    .extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
+                if let Some(cause) = tree_failure_cause(event) {
+                    let cause = format!("It gave up: {cause}.");
+                    let fault = RowFault::new(path, ProblemKind::TreeEnded, true, cause);
+                    self.ended.insert(path.clone(), fault);
+                }
             }
             EventKind::HistoryLost => {
-                drop(self.unwritable.insert(key(ProblemKind::HistoryLost), event.text.clone()))
+                self.unwritable.insert(key(ProblemKind::HistoryLost), event.text.clone());
             }
             EventKind::JournalLost => {
-                drop(self.unwritable.insert(key(ProblemKind::JournalLost), event.text.clone()))
+                self.unwritable.insert(key(ProblemKind::JournalLost), event.text.clone());
             }
             EventKind::OutputLost => {
-                drop(self.unwritable.insert(key(ProblemKind::OutputLost), event.text.clone()))
+                self.unwritable.insert(key(ProblemKind::OutputLost), event.text.clone());
             }
             EventKind::NotKept => {
-                drop(self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone()))
+                self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone());
             }
             EventKind::HistoryBack => {
                 self.unwritable.remove(&key(ProblemKind::HistoryLost));
@@ -374,11 +364,10 @@ impl EventReader {
     fn with_deploy(&self, mut finding: Finding) -> Finding {
         let paths = || ChildPath::new(&finding.culprit).with_ancestors();
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
-        let Some((tree, number)) =
-            deploy.filter(|_| paths().any(|path| self.deployed.contains(path)))
-        else {
+        let Some((tree, number)) = deploy else { return finding };
+        if !paths().any(|path| self.deployed.contains(path)) {
             return finding;
-        };
+        }
 
         let command = format!("woodward rollback {tree}");
         let text = format!(
@@ -415,9 +404,11 @@ impl EventReader {
     /// Adds what the events have shown to a survey.
     pub(super) fn complete(&self, survey: &mut Survey, is_last: bool) {
         // An exiting daemon may not have published the end of its last tree.
-        for ended in self.ended.values().filter(|_| is_last) {
-            if !survey.faults.iter().any(|fault| fault.path == ended.path && fault.is_failure) {
-                survey.faults.push(ended.clone().into());
+        if is_last {
+            for ended in self.ended.values() {
+                if !survey.faults.iter().any(|fault| fault.path == ended.path && fault.is_failure) {
+                    survey.faults.push(ended.clone().into());
+                }
             }
         }
         survey.faults = survey.faults.drain(..).map(|finding| self.with_deploy(finding)).collect();
@@ -447,17 +438,14 @@ impl Notes {
 
         match &self.failure {
             _ if self.is_remote || self.is_excused => None,
-            Some(how) => Some(
-                RowFault::new(
-                    path,
-                    ProblemKind::CrashLoop,
-                    false,
-                    format!("It restarts often: {how}."),
-                )
-                .into(),
-            ),
-            None => is_soon
-                .then(|| restarts_often(path, "it exits without an error soon after each start")),
+            Some(how) => {
+                let cause = format!("It restarts often: {how}.");
+                Some(RowFault::new(path, ProblemKind::CrashLoop, false, cause).into())
+            }
+            None if is_soon => {
+                Some(restarts_often(path, "it exits without an error soon after each start"))
+            }
+            None => None,
         }
     }
 }

@@ -163,15 +163,17 @@ impl Survey {
             return Some(Condition::Stopped);
         }
 
-        // The rows of a failover group disappear when it leaves this node.
-        let has_left = || self.groups.iter().any(|group| is_within(&fault.path, group));
+        if let Some(condition) = self.conditions.get(&fault.key()) {
+            return Some(*condition);
+        }
         // A kind may have one condition for all its subjects.
-        let of_kind =
-            || fault.subject().and_then(|_| self.conditions.get(&key_of(&fault.kind, "")));
-        self.conditions
-            .get(&fault.key())
-            .or_else(of_kind)
-            .copied()
-            .or_else(|| has_left().then_some(Condition::Stopped))
+        if fault.subject().is_some()
+            && let Some(condition) = self.conditions.get(&key_of(&fault.kind, ""))
+        {
+            return Some(*condition);
+        }
+        // The rows of a failover group disappear when it leaves this node.
+        let has_left = self.groups.iter().any(|group| is_within(&fault.path, group));
+        has_left.then_some(Condition::Stopped)
     }
 }

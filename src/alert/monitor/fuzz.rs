@@ -1,14 +1,14 @@
 //! The properties that the fuzz target checks for `alerts.json`.
 
 use super::finding::Survey;
-use super::state::State;
+use super::state::MonitorState;
 
 /// Checks that the state survives a round trip, and that a daemon which continues with it lists
 /// each problem once and ends each silence.
 pub(crate) fn stored_alerts(data: &[u8]) {
-    let Ok(mut state) = serde_json::from_slice::<State>(data) else { return };
+    let Ok(mut state) = serde_json::from_slice::<MonitorState>(data) else { return };
     let json = serde_json::to_vec(&state).expect("the state has a JSON form");
-    assert_eq!(serde_json::from_slice::<State>(&json).ok().as_ref(), Some(&state));
+    assert_eq!(serde_json::from_slice::<MonitorState>(&json).ok().as_ref(), Some(&state));
 
     // The monitor adds to its times without a check, which is safe for the next 30 million years.
     if json.split(|byte| !byte.is_ascii_digit()).any(|digits| digits.len() > 18) {

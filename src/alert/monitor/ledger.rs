@@ -247,10 +247,10 @@ impl AlertLedger {
 
     /// Returns whether an item is a recovery that waits until the rest of its incident is over.
     fn awaits_incident(&self, item: &Item, tracker: &Tracker) -> bool {
-        let Some(problem) = tracker.problems.get(&item.key).filter(|it| it.resolution().is_some())
-        else {
+        let Some(problem) = tracker.problems.get(&item.key) else { return false };
+        if problem.resolution().is_none() {
             return false;
-        };
+        }
         let is_open =
             |(key, other): (&String, &Problem)| other.is_open() && self.accepted(key).is_some();
 
@@ -358,10 +358,8 @@ impl AlertLedger {
             // An earlier release has stored no time. Counting from now keeps an upgrade from
             // sending anything.
             self.last_news.entry(key.clone()).or_insert(now);
-            if tracker
-                .problems
-                .get(key)
-                .is_some_and(|problem| silences.covering(&problem.fault).is_some())
+            if let Some(problem) = tracker.problems.get(key)
+                && silences.covering(&problem.fault).is_some()
             {
                 self.silenced.insert(key.clone());
             }
@@ -433,7 +431,8 @@ impl AlertLedger {
         // top level. After a failure the messages take turns, so that a rejected one does
         // not hold up the others.
         let attempts = self.failed.map_or(0, |(_, attempts)| attempts as usize);
-        if !events.is_empty() && (!is_due || !is_urgent && attempts % 2 == 1) {
+        let is_turn_of_events = !is_due || (!is_urgent && attempts % 2 == 1);
+        if !events.is_empty() && is_turn_of_events {
             if self.is_text && attempts == 0 {
                 return Some(events);
             }
@@ -474,24 +473,28 @@ impl AlertLedger {
         }
 
         for item in items.into_iter().filter(Item::is_news) {
-            if let Some(label) = item.ended_label().filter(|_| self.renews) {
+            if let Some(label) = item.ended_label()
+                && self.renews
+            {
                 self.ended.push(Ended { key: item.key.clone(), label: label.clone(), at: now });
             }
             self.silenced.remove(&item.key);
             self.waiting.remove(&item.key);
             self.last_news.insert(item.key.clone(), now);
-            match item.after {
-                Some(_) => self.announced.insert(item.key, item.after),
-                None => self.announced.remove(&item.key),
-            };
+            if item.after.is_some() {
+                self.announced.insert(item.key, item.after);
+            } else {
+                self.announced.remove(&item.key);
+            }
         }
     }
 
     /// Notes a failed attempt. `pause` is the time for which the receiver wants no messages.
     pub(super) fn refuse(&mut self, now: u64, pause: u64, why: String) {
-        self.failing = Some((self.failing.as_ref().map_or(now, |(since, _)| *since), why));
-        self.failed =
-            Some((now, self.failed.map_or(1, |(_, attempts)| attempts.saturating_add(1))));
+        let since = self.failing.as_ref().map_or(now, |(since, _)| *since);
+        let attempts = self.failed.map_or(1, |(_, attempts)| attempts.saturating_add(1));
+        self.failing = Some((since, why));
+        self.failed = Some((now, attempts));
         self.paused_until = now + pause;
     }
 }

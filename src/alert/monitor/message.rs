@@ -99,10 +99,10 @@ fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
 fn advice(fault: &Finding) -> String {
     // The descriptions of these events are about a single restart, and not about a problem that
     // lasts.
-    let described = fault
-        .kind
-        .event()
-        .filter(|_| !matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Sick));
+    let described = match fault.kind {
+        ProblemKind::CrashLoop | ProblemKind::Sick => None,
+        _ => fault.kind.event(),
+    };
 
     match (&fault.advice, described) {
         (Some(advice), _) => advice.text.clone(),
@@ -125,15 +125,19 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
         1 => format!("1 failure since {}", rfc3339(entry.since)),
         count => format!("{count} failures since {}", rfc3339(entry.since)),
     };
-    time.extend(
-        problem.resolution().map(|(at, _)| format!(", until {}", rfc3339((context.wall)(at)))),
-    );
+    if let Some((at, _)) = problem.resolution() {
+        time += &format!(", until {}", rfc3339((context.wall)(at)));
+    }
 
     let mut lines = Vec::new();
     let mut rows = Vec::new();
     if problem.phase == Phase::Active || problem.is_event {
-        let route = fault.cluster.iter().flat_map(|details| details.route.clone()).flatten();
-        rows.extend(["From", "To"].into_iter().zip(route));
+        if let Some(details) = &fault.cluster
+            && let Some([from, to]) = &details.route
+        {
+            rows.push(("From", from.clone()));
+            rows.push(("To", to.clone()));
+        }
         rows.push(("Why", cause.to_string()));
         if let Some(paths) = name_first(&entry.also_down(), MAX_AFFECTED) {
             rows.push(("Down", paths));
@@ -142,14 +146,18 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
             rows.push(("Note", format!("running, but not working: {paths}")));
         }
         rows.extend([("Seen", time), ("See", entry.next_step.clone())]);
-        rows.extend(runbook.iter().map(|link| ("Help", link.clone())));
+        if let Some(link) = &runbook {
+            rows.push(("Help", link.clone()));
+        }
 
         if quotes && !entry.root.is_empty() && fault.cluster.is_none() {
             lines.extend(
                 (context.lines)(&entry.root).iter().map(|line| clip(line, MAX_TEXT).into_owned()),
             );
         }
-        rows.extend((!lines.is_empty()).then(|| ("Log", lines.join("\n"))));
+        if !lines.is_empty() {
+            rows.push(("Log", lines.join("\n")));
+        }
     } else {
         rows.extend([("Was", format!("{}. {cause}", problem.name())), ("Seen", time)]);
     }
@@ -167,7 +175,7 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
 /// earlier alerts. A later kind adds one, because the end of the first would look like a recovery.
 fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     let fault = &item.problem.fault;
-    let alert = |kind: &ProblemKind, label: &Label, course| Alert {
+    let alert = |kind: &ProblemKind, label: &Label, resolution| Alert {
         kind: kind.to_string(),
         path: fault.path.clone(),
         cluster: fault.cluster.as_ref().map(|_| context.cluster.to_owned()),
@@ -176,24 +184,24 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
         runbook: (context.runbook)(&fault.culprit),
         since: (context.wall)(item.problem.since),
         severity: label.severity,
-        course,
+        resolution,
     };
     if item.problem.is_event {
         return vec![alert(&item.problem.label.kind, &item.problem.label, AlertResolution::Once)];
     }
 
-    let course = |label: &Label| match label.kind {
+    let resolution = |label: &Label| match label.kind {
         ProblemKind::TreeEnded => AlertResolution::Unattended,
         _ if fault.cluster.is_some() => AlertResolution::Unattended,
         _ => AlertResolution::Lasting,
     };
     let ended = item.ended_label().map(|label| (label, AlertResolution::Over));
-    let open = item.after.as_ref().map(|label| (label, course(label)));
+    let open = item.after.as_ref().map(|label| (label, resolution(label)));
 
     let mut alerts = Vec::new();
-    for (label, course) in ended.into_iter().chain(open) {
+    for (label, resolution) in ended.into_iter().chain(open) {
         alerts.extend(
-            label.later_kind.iter().chain([&label.kind]).map(|kind| alert(kind, label, course)),
+            label.later_kind.iter().chain([&label.kind]).map(|kind| alert(kind, label, resolution)),
         );
     }
     alerts
@@ -207,14 +215,18 @@ fn is_resolved(item: &Item) -> bool {
 /// sent once.
 fn select<'a>(shown: &[&'a Item]) -> Vec<&'a Item> {
     let recoveries = shown.iter().filter(|item| is_resolved(item)).count();
-    let mut room = 0..MAX_LISTED - recoveries.min(MAX_LISTED / 2);
-
-    shown
-        .iter()
-        .filter(|item| is_resolved(item) || room.next().is_some())
-        .take(MAX_LISTED)
-        .copied()
-        .collect()
+    let mut room = MAX_LISTED - recoveries.min(MAX_LISTED / 2);
+    let mut selected = Vec::new();
+    for &item in shown {
+        if is_resolved(item) {
+            selected.push(item);
+        } else if room > 0 {
+            room -= 1;
+            selected.push(item);
+        }
+    }
+    selected.truncate(MAX_LISTED);
+    selected
 }
 
 /// Returns the end of the subject, which counts the problems after the first.
@@ -263,7 +275,9 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
         let news =
             listed.iter().filter(|item| item.is_news()).map(|item| headline(item, context).0);
         let news: Vec<String> = news.collect();
-        rows.extend((news.len() > 1).then(|| ("News", news.join("\n"))));
+        if news.len() > 1 {
+            rows.push(("News", news.join("\n")));
+        }
 
         let advice = if !is_resolved(item) {
             advice(&item.problem.fault)

@@ -105,8 +105,8 @@ pub(crate) struct Unstarted {
 impl Unstarted {
     /// Starts the task, which runs until [`Monitor::finish`] is called or the last handle is
     /// dropped.
-    pub(crate) fn start(self, post: Alerter, options: Options) -> JoinHandle<()> {
-        spawn(task::run(post, options, self))
+    pub(crate) fn start(self, alerter: Alerter, options: Options) -> JoinHandle<()> {
+        spawn(task::run(alerter, options, self))
     }
 }
 

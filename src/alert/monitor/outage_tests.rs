@@ -9,7 +9,7 @@ use woodward_engine::Time;
 
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
-use super::state::State;
+use super::state::MonitorState;
 use crate::record::analysis::availability::{Asked, availability};
 use crate::record::analysis::condition::Conditions;
 use crate::record::analysis::problems::Silence;
@@ -36,7 +36,7 @@ struct Site {
     interval: u64,
     host: VirtualHost,
     is_shutting_down: bool,
-    state: State,
+    state: MonitorState,
     reader: EventReader,
     truth: BTreeMap<String, Truth>,
 }
@@ -128,7 +128,7 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
         interval,
         host: VirtualHost::new(interval),
         is_shutting_down: false,
-        state: State::default(),
+        state: MonitorState::default(),
         reader: EventReader::default(),
         truth: BTreeMap::new(),
     };

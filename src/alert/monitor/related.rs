@@ -58,7 +58,8 @@ impl Tracker {
         let above = ChildPath::new(&problem.fault.culprit).with_ancestors();
         let below = match problem.fault.kind {
             GroupBroken => Some(range_within(&self.problems, &problem.fault.path)),
-            _ => is_about_space(problem).then(|| range_within(&self.problems, "")),
+            _ if is_about_space(problem) => Some(range_within(&self.problems, "")),
+            _ => None,
         };
 
         let candidates = pathless

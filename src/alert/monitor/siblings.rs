@@ -33,8 +33,8 @@ impl Tracker {
 
             if let Some(finding) = current.get(failed).and_then(|key| faults.get_mut(key)) {
                 add_names(&mut finding.fault, siblings);
-            } else if let Some(key) =
-                open.get(failed).filter(|key| **key != siblings.path || !is_lasting)
+            } else if let Some(key) = open.get(failed)
+                && (*key != siblings.path || !is_lasting)
             {
                 awaited.insert(key.clone(), &siblings.fault);
             } else if is_lasting && !named.contains(&siblings.path) {

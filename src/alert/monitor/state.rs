@@ -25,7 +25,7 @@ const EVENT_IS_LISTED_FOR: u64 = 600_000;
 const CHANNEL_FAILS_FOR: u64 = 60_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct State {
+pub(super) struct MonitorState {
     /// The tracker's time, which never goes back, and the wall clock when this was stored.
     pub now: u64,
     pub wall: u64,
@@ -36,7 +36,7 @@ pub(super) struct State {
     pub silences: Silences,
 }
 
-impl State {
+impl MonitorState {
     /// Updates the problems. Returns the name of a channel for each event that it will never get.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) -> Vec<String> {
         for ledger in self.ledgers.values_mut() {
@@ -53,7 +53,9 @@ impl State {
             self.tracker.events().filter(|(_, event)| now >= event.opened + EVENT_EXPIRES_AFTER)
         {
             for (name, ledger) in &mut self.ledgers {
-                losers.extend(ledger.give_up(key).then(|| name.clone()));
+                if ledger.give_up(key) {
+                    losers.push(name.clone());
+                }
             }
         }
 
@@ -75,8 +77,8 @@ impl State {
             if ledger.is_idle() {
                 ledger.failing = None;
             }
-            if let Some((_, why)) =
-                ledger.failing.as_ref().filter(|(since, _)| now >= since + CHANNEL_FAILS_FOR)
+            if let Some((since, why)) = &ledger.failing
+                && now >= since + CHANNEL_FAILS_FOR
             {
                 names.push(name.clone());
                 causes.push(format!("Deliveries through {name} fail: {why}."));
@@ -101,12 +103,14 @@ impl State {
         let is_silenced = self.silences.covering(&event).is_some();
         let key = self.tracker.add_event(now, event);
 
+        if is_silenced {
+            return Vec::new();
+        }
         let mut losers = Vec::new();
-        for (name, ledger) in self.ledgers.iter_mut().filter(|_| !is_silenced) {
+        for (name, ledger) in &mut self.ledgers {
             ledger.owe(&key);
-            if self.tracker.events().filter(|(key, _)| ledger.has_announced(key)).count()
-                > MAX_WAITING_EVENTS
-            {
+            let waiting = self.tracker.events().filter(|(key, _)| ledger.has_announced(key));
+            if waiting.count() > MAX_WAITING_EVENTS {
                 ledger.give_up(&key);
                 losers.push(name.clone());
             }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::State;
+use super::state::MonitorState;
 use crate::runtime::Handle;
 use crate::runtime::durable::{Content, Data, Durable, read_json};
 use crate::util::input::hang;
@@ -22,7 +22,7 @@ pub(super) struct Store {
     on_disk: Option<PathBuf>,
 }
 
-async fn read_from_disk(file: PathBuf) -> io::Result<Option<State>> {
+async fn read_from_disk(file: PathBuf) -> io::Result<Option<MonitorState>> {
     let read = spawn_blocking(move || read_json(&file, DISK_TIMEOUT));
 
     tokio::time::timeout(DISK_TIMEOUT, read).await.map_err(|_| hang::timed_out())??
@@ -30,17 +30,16 @@ async fn read_from_disk(file: PathBuf) -> io::Result<Option<State>> {
 
 impl Store {
     /// Returns the store and the newer of its two copies.
-    pub(super) async fn open(runtime: &Handle, run: &Path) -> (Store, State) {
+    pub(super) async fn open(runtime: &Handle, run: &Path) -> (Store, MonitorState) {
         let on_disk = runtime.record().history_directory().map(|directory| directory.join(FILE));
         let store = Store { durable: runtime.durable().clone(), in_run: run.join(FILE), on_disk };
 
         let mut copies =
-            Vec::from_iter(store.durable.read_copy::<State>(&Data::Alerts, &store.in_run));
+            Vec::from_iter(store.durable.read_copy::<MonitorState>(&Data::Alerts, &store.in_run));
         if let Some(file) = &store.on_disk {
             match read_from_disk(file.clone()).await {
-                Ok(state) => {
-                    copies.splice(..0, state);
-                }
+                Ok(Some(state)) => copies.insert(0, state),
+                Ok(None) => {}
                 Err(error) if hang::is_unanswered(&error) && !copies.is_empty() => {}
                 Err(error) => store.durable.report_unreadable(&Data::Alerts, file, &error),
             }
@@ -53,7 +52,7 @@ impl Store {
         (store, state.unwrap_or_default())
     }
 
-    pub(super) fn save(&self, state: &State) {
+    pub(super) fn save(&self, state: &MonitorState) {
         let Ok(json) = serde_json::to_vec(state).map(Arc::<[u8]>::from) else { return };
 
         self.durable.copy(Data::Alerts, self.in_run.clone(), Some(json.clone()));

@@ -15,7 +15,7 @@ use super::events::EventReader;
 use super::finding::{Finding, Survey};
 use super::full_disk::reports_full_disk;
 use super::ledger::AlertLedger;
-use super::state::State;
+use super::state::MonitorState;
 use super::store::Store;
 use super::tracker::{Problem, Tracker};
 use super::{Input, Options, SilenceChange, Unstarted};
@@ -53,7 +53,7 @@ type Events = broadcast::Receiver<Arc<FactLine>>;
 struct Task {
     runtime: Option<Handle>,
     store: Option<Store>,
-    state: State,
+    state: MonitorState,
     /// When this task started: on the monotonic clock, and in the tracker's time.
     started: (Instant, u64),
     /// What the wall clock is ahead of the tracker's time. It is kept so that listed times do not
@@ -72,18 +72,20 @@ struct Task {
 
 /// Continues with the problems that earlier daemons have stored, until the inputs end.
 pub(super) async fn run(
-    post: Alerter,
+    alerter: Alerter,
     options: Options,
     Unstarted { mut inputs, is_empty }: Unstarted,
 ) {
-    let deliveries = post.deliveries.clone();
-    let mut task = Task::new(post, &options).await;
+    let deliveries = alerter.deliveries.clone();
+    let mut task = Task::new(alerter, &options).await;
     let timer = sleep_until(Instant::now());
     tokio::pin!(timer);
 
     loop {
         is_empty.store(task.is_empty(), Ordering::Relaxed);
-        if let Some(next) = task.next_survey.filter(|next| *next != timer.deadline()) {
+        if let Some(next) = task.next_survey
+            && next != timer.deadline()
+        {
             timer.as_mut().reset(next);
         }
         if let Some(runtime) = &task.runtime {
@@ -123,13 +125,15 @@ pub(super) async fn run(
 async fn next_event(subscription: &mut Option<Events>) -> Option<Arc<FactLine>> {
     let Some(events) = subscription else { return pending().await };
     let event = events.recv().await.ok();
-    subscription.take_if(|_| event.is_none());
+    if event.is_none() {
+        *subscription = None;
+    }
 
     event
 }
 
 impl Task {
-    async fn new(post: Alerter, options: &Options) -> Task {
+    async fn new(alerter: Alerter, options: &Options) -> Task {
         let opened = match &options.host {
             Some((runtime, run)) => Some(Store::open(runtime, run).await),
             None => None,
@@ -150,7 +154,7 @@ impl Task {
             events: EventReader::default(),
             cluster: Survey::default(),
             recorded: open.map(|(key, _)| key.clone()).collect(),
-            courier: Courier::new(post, &mut state, options),
+            courier: Courier::new(alerter, &mut state, options),
             state,
             next_survey: Some(Instant::now() + TICK),
         }
@@ -166,7 +170,7 @@ impl Task {
 
     /// Returns whether the list certainly has no problem and no silence.
     fn is_empty(&self) -> bool {
-        let State { tracker, silences, .. } = &self.state;
+        let MonitorState { tracker, silences, .. } = &self.state;
         let has_problems = !self.recorded.is_empty()
             || !tracker.unconfirmed.is_empty()
             || tracker.events().next().is_some();
@@ -188,7 +192,7 @@ impl Task {
         self.send(false);
 
         let now = self.now();
-        let State { tracker, ledgers, silences, .. } = &self.state;
+        let MonitorState { tracker, ledgers, silences, .. } = &self.state;
         let delay = if !is_complete || tracker.is_changing() || self.state.is_behind(now) {
             Some(TICK)
         } else if !self.recorded.is_empty()
@@ -209,7 +213,9 @@ impl Task {
         self.turn();
         let mut list = self.state.list(self.now(), |at| self.wall(at));
 
-        if let Some(runtime) = self.runtime.as_ref().filter(|_| !list.problems.is_empty()) {
+        if let Some(runtime) = &self.runtime
+            && !list.problems.is_empty()
+        {
             let runbooks = runtime.runbooks();
             for entry in &mut list.problems {
                 entry.runbook = runbooks.get(&entry.root).cloned();
@@ -238,9 +244,10 @@ impl Task {
     /// Reads all events that have not been read yet.
     fn catch_up(&mut self) {
         self.read_events(None);
-        let Some(runtime) = self.runtime.as_ref().filter(|_| self.subscription.is_none()) else {
+        let Some(runtime) = &self.runtime else { return };
+        if self.subscription.is_some() {
             return;
-        };
+        }
         self.subscription = Some(runtime.record().follow_facts());
 
         // Earlier daemons have counted their own events.
@@ -250,11 +257,8 @@ impl Task {
             events.iter().rposition(|event| event.has_kind(EventKind::DaemonStarted)).unwrap_or(0);
         let mut uncounted = Tracker::default();
         for (at, event) in events.iter().enumerate() {
-            self.events.read(
-                event,
-                now,
-                if at < own { &mut uncounted } else { &mut self.state.tracker },
-            );
+            let tracker = if at < own { &mut uncounted } else { &mut self.state.tracker };
+            self.events.read(event, now, tracker);
         }
     }
 
@@ -267,8 +271,11 @@ impl Task {
             runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
         // A node that has only ever been a standby has no rows, and never publishes a view.
         let is_standby = !self.cluster.groups.is_empty() && self.started.0.elapsed() >= TICK;
-        let (faults, conditions, planned_roots) =
-            found.or_else(|| is_standby.then(Default::default))?;
+        let (faults, conditions, planned_roots) = match found {
+            Some(found) => found,
+            None if is_standby => Default::default(),
+            None => return None,
+        };
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, planned_roots, ..self.cluster.clone() };
@@ -434,8 +441,14 @@ impl Task {
             let text = format!("alerts silenced for {} by {who}", span(lasts));
             self.record(note(Event::Silenced { until: Some(until) }, &path, text).wanted_by(who));
 
-            let (by, text) = (who.by.clone(), who.text.clone());
-            let silence = Silence { path, by, text, since, until, acknowledgement: false };
+            let silence = Silence {
+                path,
+                by: who.by.clone(),
+                text: who.text.clone(),
+                since,
+                until,
+                acknowledgement: false,
+            };
             vec![self.state.silences.add(now, silence, &self.state.tracker)]
         } else {
             let ended = self.state.silences.end(&path);
@@ -516,7 +529,9 @@ impl Task {
         let retry_until = Instant::now() + retry_for;
         let deadline = Instant::now() + retry_for.max(LAST_ATTEMPT_TIMEOUT);
 
-        if let Some(runtime) = self.runtime.as_ref().filter(|_| self.state.is_behind(self.now())) {
+        if let Some(runtime) = &self.runtime
+            && self.state.is_behind(self.now())
+        {
             runtime.record().settled().await;
         }
         self.send(true);

@@ -399,7 +399,11 @@ impl Problem {
             Some(Condition::Degraded) => !is_in_doubt,
             Some(_) => false,
         };
-        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
+        if is_calm {
+            self.calm_since.get_or_insert(now);
+        } else {
+            self.calm_since = None;
+        }
 
         let may_return = matches!(condition, Some(Condition::Healthy | Condition::Degraded))
             || self.fault.path.is_empty();
@@ -413,7 +417,9 @@ impl Problem {
         let must_stay_away =
             may_return && self.is_flapping && !self.is_repaired && self.fault.cluster.is_none();
         let needed = if must_stay_away { FLAP_WINDOW } else { CALM_FOR };
-        if let Some(since) = self.calm_since.filter(|since| now >= since + needed) {
+        if let Some(since) = self.calm_since
+            && now >= since + needed
+        {
             self.phase = Phase::Resolved(since, condition);
         }
     }
@@ -582,8 +588,8 @@ impl Tracker {
             .collect();
 
         for key in keys {
-            if let Some((problem, signs)) =
-                self.problems.get_mut(&key).zip(self.signs.get_mut(&key))
+            if let Some(problem) = self.problems.get_mut(&key)
+                && let Some(signs) = self.signs.get_mut(&key)
             {
                 problem.is_repaired = true;
                 signs.crashes.clear();
@@ -718,8 +724,8 @@ impl Tracker {
             }
             if !self.is_covered(fault, &explained) {
                 self.see(now, key, fault, is_last);
-            } else if let Some(problem) =
-                self.problems.get_mut(key).filter(|problem| problem.is_open())
+            } else if let Some(problem) = self.problems.get_mut(key)
+                && problem.is_open()
             {
                 problem.miss(now, None, true, false);
             }
@@ -750,13 +756,13 @@ impl Tracker {
                     || is_looping && now < signs.outlived_at();
                 let condition = survey.condition_after(&problem.fault);
 
-                match awaited.get(key).filter(|_| !is_covered) {
-                    Some(siblings) if siblings.certainty == Certainty::Tentative => {
+                match awaited.get(key) {
+                    Some(siblings) if !is_covered && siblings.certainty == Certainty::Tentative => {
                         problem.calm_since = None;
                         problem.miss(now, condition, false, true);
                     }
-                    Some(siblings) => problem.await_siblings(now, siblings),
-                    None => problem.miss(now, condition, is_covered, is_in_doubt),
+                    Some(siblings) if !is_covered => problem.await_siblings(now, siblings),
+                    _ => problem.miss(now, condition, is_covered, is_in_doubt),
                 }
             }
         }

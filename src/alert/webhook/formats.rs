@@ -142,14 +142,14 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
     // The end of an alert is repeated for a while, and must not end the alert if it has fired
     // again.
     let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();
-    alerts.stable_sort_by_key(|alert| alert.course != AlertResolution::Over);
+    alerts.stable_sort_by_key(|alert| alert.resolution != AlertResolution::Over);
     let latest: BTreeMap<_, &Alert> = alerts
         .into_iter()
         .map(|alert| ((&alert.kind, &alert.path, alert.severity), alert))
         .collect_map();
 
     let alert = |problem: &Alert| {
-        let ends = match problem.course {
+        let ends = match problem.resolution {
             AlertResolution::Over => now,
             AlertResolution::Lasting | AlertResolution::Once => now + 10 * MINUTE,
             AlertResolution::Unattended => now + 24 * 60 * MINUTE,

@@ -139,10 +139,8 @@ impl Webhook {
 
     /// Calls a dead man's switch. Older versions of Uptime Kuma accept only GET.
     pub(super) async fn ping(self: &Arc<Self>) -> Result<Receipt, DeliveryError> {
-        match self
-            .send(Method::GET, formats::Request { headers: Vec::new(), body: String::new() })
-            .await?
-        {
+        let request = formats::Request { headers: Vec::new(), body: String::new() };
+        match self.send(Method::GET, request).await? {
             // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that
             // it ignores.
             Receipt::Accepted(answer) if answer.contains(": OK (") => {
@@ -167,14 +165,18 @@ impl Webhook {
 
         let mut headers = vec![("user-agent", format!("woodward/{}", env!("CARGO_PKG_VERSION")))];
         headers.extend(request.headers);
-        headers.extend(self.login.iter().map(|login| ("authorization", basic(&reveal(login)))));
+        if let Some(login) = &self.login {
+            headers.push(("authorization", basic(&reveal(login))));
+        }
 
         let mut target = reveal(&self.endpoint.path);
-        if let Some(proxy) = self.proxy.as_ref().filter(|_| !self.endpoint.secure) {
+        if let Some(proxy) = &self.proxy
+            && !self.endpoint.secure
+        {
             target = format!("{}{target}", self.endpoint);
-            headers.extend(
-                proxy.authorization.iter().map(|value| ("proxy-authorization", value.clone())),
-            );
+            if let Some(value) = &proxy.authorization {
+                headers.push(("proxy-authorization", value.clone()));
+            }
         }
 
         headers.retain(|(name, _)| self.headers.iter().all(|(own, _)| own != name));
@@ -195,9 +197,11 @@ impl Webhook {
             Some(secret) => text.replace(secret, HIDDEN),
             None => text.to_owned(),
         };
-        let path = Some(&self.endpoint.path).filter(|path| path.len() > 1);
+        let path = &self.endpoint.path;
         let mut text = mask(&beginning(body).await);
-        path.inspect(|path| text = text.replace(*path, &hide_webhook(path)));
+        if path.len() > 1 {
+            text = text.replace(path, &hide_webhook(path));
+        }
 
         let status = head.status;
         let answer = match one_line(&text.split_whitespace().collect::<Vec<_>>().join(" ")) {
@@ -208,9 +212,10 @@ impl Webhook {
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let is_busy =
             [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
-        let pause = header("retry-after")
-            .filter(|_| is_busy)
-            .and_then(|value| retry_after(value, clock::wall()));
+        let pause = match header("retry-after") {
+            Some(value) if is_busy => retry_after(value, clock::wall()),
+            _ => None,
+        };
         match (header("location"), pause) {
             _ if status.is_success() => Ok(Receipt::Accepted(answer)),
             // A redirect is not followed, because the settings do not name its target.
@@ -282,7 +287,9 @@ async fn beginning(mut body: Incoming) -> String {
         while bytes.len() < LENGTH
             && let Some(Ok(frame)) = body.frame().await
         {
-            frame.data_ref().inspect(|data| bytes.extend_from_slice(data));
+            if let Some(data) = frame.data_ref() {
+                bytes.extend_from_slice(data);
+            }
         }
     };
     let _ = timeout(BODY_TIMEOUT, read).await;

@@ -41,15 +41,17 @@ impl Proxy {
 
     fn by_rules(rules: &Matcher, endpoint: &Place) -> Result<Option<Proxy>, String> {
         // A site's proxy cannot reach this host's loopback addresses.
-        let target =
-            endpoint.to_string().parse::<Uri>().ok().filter(|_| !is_loopback(&endpoint.host));
-        let Some(proxy) = target.and_then(|target| rules.intercept(&target)) else {
+        if is_loopback(&endpoint.host) {
             return Ok(None);
-        };
+        }
+        let Ok(target) = endpoint.to_string().parse::<Uri>() else { return Ok(None) };
+        let Some(proxy) = rules.intercept(&target) else { return Ok(None) };
         let uri = proxy.uri();
-        let host = uri.host().filter(|_| uri.scheme_str() == Some("http")).ok_or_else(|| {
-            format!("the proxy {uri} from the environment is not an http:// proxy; set webhook_proxy to one, or to off")
-        })?;
+        let (Some("http"), Some(host)) = (uri.scheme_str(), uri.host()) else {
+            return Err(format!(
+                "the proxy {uri} from the environment is not an http:// proxy; set webhook_proxy to one, or to off"
+            ));
+        };
         let authorization =
             proxy.basic_auth().and_then(|value| value.to_str().ok()).map(str::to_owned);
         let host = host.trim_matches(['[', ']']).to_owned();

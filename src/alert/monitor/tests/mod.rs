@@ -12,7 +12,7 @@ use super::events::EventReader;
 use super::finding::{ClusterDetails, Finding, Survey};
 use super::ledger::{AlertLedger, Item, MAX_RETRY_DELAY, URGENT_GAP, WARNING_GAP};
 use super::message::{Context, write};
-use super::state::State;
+use super::state::MonitorState;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, AlertResolution, Notification};
 use crate::record::analysis::condition::{Certainty, Condition, ProblemKind, RowFault};
@@ -37,7 +37,7 @@ fn degraded(path: &str, kind: ProblemKind) -> RowFault {
 #[derive(Default)]
 struct Night {
     now: u64,
-    state: State,
+    state: MonitorState,
     reader: EventReader,
     seq: u64,
     /// The paths that are down on purpose.
@@ -357,11 +357,12 @@ fn a_service_that_fails_every_retry_stays_one_alert() {
     let alerts = || night.alerts();
     assert!(alerts().count() > 25, "it is renewed");
     assert!(
-        alerts().all(|alert| alert.kind == "parked" && alert.course == AlertResolution::Lasting)
+        alerts()
+            .all(|alert| alert.kind == "parked" && alert.resolution == AlertResolution::Lasting)
     );
     night.pass(FLAP_WINDOW + MINUTE, &[]);
     assert_eq!(
-        night.sent.last().map(|message| message.alerts[0].course),
+        night.sent.last().map(|message| message.alerts[0].resolution),
         Some(AlertResolution::Over)
     );
 }
@@ -535,7 +536,7 @@ fn a_silence_hides_neither_a_failure_that_spreads_nor_the_exit_of_the_daemon() {
 fn a_channel_that_keeps_failing_is_announced_through_the_others() {
     let mut night = Night::default();
     let webhook = |night: &mut Night, works: bool| {
-        let State { ledgers, tracker, silences, .. } = &mut night.state;
+        let MonitorState { ledgers, tracker, silences, .. } = &mut night.state;
         let ledger = ledgers.entry("webhook".to_owned()).or_default();
         match ledger.begin(night.now, tracker, silences, false) {
             Some(items) if works => ledger.accept(night.now, items),
@@ -600,7 +601,7 @@ fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
     assert_eq!(
         night
             .alerts()
-            .filter(|alert| alert.path == "t/a" && alert.course == AlertResolution::Over)
+            .filter(|alert| alert.path == "t/a" && alert.resolution == AlertResolution::Over)
             .count(),
         6
     );
@@ -746,7 +747,7 @@ fn a_problem_that_release_7cd105f8_has_announced_stays_open_and_is_not_announced
         "active_in_total":4997,"failures":1,"crashes":[],"reported":null}}},
         "ledgers":{"alert_command":{"announced":{"t/db":{"kind":"parked","severity":"Critical"}},
         "last_sent":1798504433638}}}"#;
-    let state: State = serde_json::from_str(STORED).expect("it can be read");
+    let state: MonitorState = serde_json::from_str(STORED).expect("it can be read");
     let mut night = Night { now: state.now + 9 * HOUR, state, ..Night::default() };
     night.state.tracker.resume(night.now);
     night.ledger().repeat_every = Some(4 * HOUR);
@@ -773,7 +774,7 @@ fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
 #[test]
 fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
     let is_sent = |fault: RowFault, moves_at: u64| {
-        let mut state = State::default();
+        let mut state = MonitorState::default();
         let mut ledger = AlertLedger::default();
 
         (0..120).map(|second| second * SECOND).any(|now| {
@@ -860,20 +861,20 @@ fn programs_get_the_kind_of_a_give_up_once_and_people_get_no_further_message() {
 
 #[test]
 fn the_alert_of_a_crash_loop_keeps_firing_beside_that_of_the_parking() {
-    let courses = |night: &Night| -> Vec<(String, AlertResolution)> {
+    let resolutions = |night: &Night| -> Vec<(String, AlertResolution)> {
         let latest: BTreeMap<_, _> =
-            night.alerts().map(|alert| (alert.kind.clone(), alert.course)).collect();
+            night.alerts().map(|alert| (alert.kind.clone(), alert.resolution)).collect();
         latest.into_iter().collect()
     };
-    let both = |course| ["parked", "restart"].map(|kind| (kind.to_owned(), course));
+    let both = |resolution| ["parked", "restart"].map(|kind| (kind.to_owned(), resolution));
     let mut night = Night::default();
     night.ledger().renews = true;
 
     night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/a") }]);
     night.pass(SECOND, &[parked("t/a")]);
-    assert_eq!(courses(&night), both(AlertResolution::Lasting));
+    assert_eq!(resolutions(&night), both(AlertResolution::Lasting));
     night.pass(MINUTE, &[]);
-    assert_eq!(courses(&night), both(AlertResolution::Over));
+    assert_eq!(resolutions(&night), both(AlertResolution::Over));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use woodward_engine::Time;
 use super::Random;
 use crate::alert::monitor::finding::{Finding, Survey};
 use crate::alert::monitor::ledger::AlertLedger;
-use crate::alert::monitor::state::State;
+use crate::alert::monitor::state::MonitorState;
 use crate::alert::monitor::tracker::Phase;
 use crate::os::cgroups::pressure::{Pressure, Source};
 use crate::plan::{Check, Health, Probe};
@@ -183,7 +183,7 @@ struct World {
     random: Random,
     services: [Service; 5],
     lamp_stopped: Option<u64>,
-    state: State,
+    state: MonitorState,
     ledger: AlertLedger,
     /// The paths whose last news was that they have a problem.
     announced: Vec<String>,
@@ -356,7 +356,7 @@ fn a_service_that_does_no_work_is_announced_unless_an_excuse_names_it() {
                 Service::new("t/camera", Sign::StaysBusy, false),
             ],
             lamp_stopped: None,
-            state: State::default(),
+            state: MonitorState::default(),
             ledger: AlertLedger::default(),
             announced: Vec::new(),
             demands: 0,
