@@ -34,7 +34,7 @@ pub(crate) struct Offer {
 
 /// The properties of a service that its row does not show.
 #[derive(Clone, Copy)]
-struct Planned {
+struct ServiceTraits {
     can_reload: bool,
     is_job: bool,
 }
@@ -52,8 +52,10 @@ pub(super) async fn list<H: DaemonApi>(
         heads.iter().filter_map(|head| server.daemon.plan_of(head.name())).collect();
     let mut planned = HashMap::new();
     for worker in plans.iter().flat_map(|plan| &plan.workers) {
-        let own =
-            Planned { can_reload: worker.reload.is_some(), is_job: worker.schedule.is_some() };
+        let own = ServiceTraits {
+            can_reload: worker.reload.is_some(),
+            is_job: worker.schedule.is_some(),
+        };
         planned.insert(worker.path.as_str(), own);
     }
     let children = server.daemon.states_around("");
@@ -84,21 +86,33 @@ fn is_running(row: &ChildState) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
 
+/// Returns the paths of the supervisors above the rows that `is_wanted` accepts.
+fn supervisors_above(
+    rows: &[&ChildState],
+    is_wanted: &dyn Fn(&ChildState) -> bool,
+) -> HashSet<String> {
+    let wanted = rows.iter().filter(|row| is_wanted(row));
+    let paths: HashSet<&str> =
+        wanted.flat_map(|row| ChildPath::new(&row.path).ancestors()).collect();
+    paths.into_iter().map(str::to_owned).collect()
+}
+
 /// Returns the offers at and below `top`. `rows` must have whole trees.
-fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Offer> {
+fn offers(rows: &[&ChildState], planned: &HashMap<&str, ServiceTraits>, top: &str) -> Vec<Offer> {
     let by_path: HashMap<&str, &ChildState> =
         rows.iter().map(|row| (row.path.as_str(), *row)).collect();
     let plan_of = |row: &ChildState| {
         // An instance has the plan of its template.
         let known = planned.get(ChildPath::new(&row.path).planned());
-        let assumed = Planned { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
+        let assumed =
+            ServiceTraits { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
         known.copied().unwrap_or(assumed)
     };
 
     let can_reload = |row: &ChildState| {
         row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload
     };
-    let has_dependencies = |row: &ChildState| {
+    let has_running_dependencies = |row: &ChildState| {
         let sibling = |id: &String| by_path.get(format!("{}/{id}", parent(&row.path)?).as_str());
         row.after.iter().filter_map(sibling).all(|needed| needed.is_as_planned() && !needed.manual)
     };
@@ -109,22 +123,14 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             && row.kind != Kind::Oneshot
             && !plan_of(row).is_job
             && !row.path.contains('#')
-            && has_dependencies(row)
+            && has_running_dependencies(row)
     };
 
-    let above = |is_wanted: &dyn Fn(&ChildState) -> bool| -> HashSet<String> {
-        let wanted = rows.iter().filter(|row| is_wanted(row));
-        wanted
-            .flat_map(|row| ChildPath::new(&row.path).ancestors())
-            .collect::<HashSet<_>>()
-            .into_iter()
-            .map(str::to_owned)
-            .collect()
-    };
-    let above_down =
-        above(&|row| matches!(row.state, State::Stopped | State::Parked) && !row.manual);
-    let above_reloadable = above(&can_reload);
-    let above_altered = above(&|row| {
+    let above_down = supervisors_above(rows, &|row| {
+        matches!(row.state, State::Stopped | State::Parked) && !row.manual
+    });
+    let above_reloadable = supervisors_above(rows, &can_reload);
+    let above_altered = supervisors_above(rows, &|row| {
         let is_unaffected = row.manual || plan_of(row).is_job && row.state == State::Done;
         row.held.is_some() || !(is_unaffected || comes_back(row))
     });

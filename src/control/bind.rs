@@ -194,7 +194,9 @@ impl Listener {
         if let Some(guard) = &mut previous {
             guard.socket.clear();
         }
-        if let Some(run) = self.run.as_ref().filter(|_| socket != old) {
+        if let Some(run) = &self.run
+            && socket != old
+        {
             places::link_socket(run, Some(&socket));
         }
         tracing::info!(socket = %socket.display(), "the control socket was removed and has been created again");

@@ -56,7 +56,10 @@ pub(super) async fn events<H: DaemonApi>(
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?;
     let follow = params.flag("follow")?;
     params.finish()?;
-    let top = asked.map_or(Ok(String::new()), |asked| resolve_recorded(&server.daemon, &asked))?;
+    let top = match asked {
+        Some(asked) => resolve_recorded(&server.daemon, &asked)?,
+        None => String::new(),
+    };
     let record = &server.daemon;
     // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized
     // by `seq`.
@@ -121,7 +124,8 @@ async fn merge_with_history(
     // recorded.
     let in_memory: HashSet<(u64, u64)> =
         record.facts(top).iter().map(|fact| (fact.at, fact.seq)).collect();
-    let (mut facts, top) = (facts.to_vec(), top.to_owned());
+    let mut facts = facts.to_vec();
+    let top = top.to_owned();
     let reading = spawn_blocking(move || -> io::Result<Batch> {
         let mut lines = NewestFirst { reversed: Batch::default(), room: n };
 

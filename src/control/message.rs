@@ -33,12 +33,12 @@ pub struct ApiError {
 pub use ApiError as Problem;
 
 impl ApiError {
-    /// Creates a problem without a hint.
+    /// Creates an error without a hint.
     pub fn new(code: u8, error: impl Into<String>) -> ApiError {
         ApiError { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
     }
 
-    /// Creates the problem of a connection to another host. `what` is a phrase such as
+    /// Creates the error of a connection to another host. `what` is a phrase such as
     /// `cannot reach gas01`.
     #[cfg(feature = "full")]
     pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> ApiError {
@@ -48,7 +48,7 @@ impl ApiError {
         }
     }
 
-    /// Creates a problem without a hint. [`ApiError::new`] is the released form, which takes the
+    /// Creates an error without a hint. [`ApiError::new`] is the released form, which takes the
     /// number.
     pub(crate) fn with_code(code: Code, error: impl Into<String>) -> ApiError {
         ApiError::new(code.number(), error)

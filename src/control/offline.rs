@@ -285,7 +285,9 @@ fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
     let mut has_start = false;
     let mut is_first = |fact: &FactLine| {
         has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
-        std::mem::take(&mut is_last) && fact.at < oldest || has_start && fact.begins_run()
+        let is_too_old = is_last && fact.at < oldest;
+        is_last = false;
+        is_too_old || has_start && fact.begins_run()
     };
     history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first)
         .ok()
@@ -369,8 +371,12 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
         if at == trees.len() {
             trees.push((root, false));
         }
-        trees[at].1 =
-            !starts && (trees[at].1 || fact.path == root && fact.has_kind(EventKind::TreeEnded));
+        let (_, has_finished) = &mut trees[at];
+        if starts {
+            *has_finished = false;
+        } else if fact.path == root && fact.has_kind(EventKind::TreeEnded) {
+            *has_finished = true;
+        }
     }
     trees.into_iter().map(|(tree, _)| tree.to_owned()).collect()
 }
@@ -379,10 +385,14 @@ impl LastKnown {
     /// Returns the trees of a daemon. If its events no longer reach back to the start of its run,
     /// the rows that it has stored supply the children without events.
     fn of(all: Vec<FactLine>, kept: &Kept) -> Vec<LastKnown> {
-        let history = kept.history.as_deref().filter(|_| !all.iter().any(FactLine::begins_run));
         let is_current =
             |stored: &LastRows| all.first().is_some_and(|first| stored.is_current(first.at));
-        let stored = history.and_then(last_rows::read).filter(is_current);
+        let stored = match &kept.history {
+            Some(history) if !all.iter().any(FactLine::begins_run) => {
+                last_rows::read(history).filter(is_current)
+            }
+            _ => None,
+        };
 
         let mut trees = LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref());
         let is_placed_by_pacemaker =
@@ -419,8 +429,9 @@ impl LastKnown {
         trees.extend(roots.map(|root| root.row.path.clone()).filter(is_quiet));
 
         let Some(last_seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
-        let rows_of = |tree: Option<&String>, events: &[FactLine]| {
-            stored.zip(tree).map_or(Vec::new(), |(stored, tree)| stored_rows(stored, tree, events))
+        let rows_of = |tree: Option<&String>, events: &[FactLine]| match (stored, tree) {
+            (Some(stored), Some(tree)) => stored_rows(stored, tree, events),
+            _ => Vec::new(),
         };
         if trees.len() < 2 {
             let rows = rows_of(trees.first(), &all);
@@ -510,12 +521,16 @@ impl LastKnown {
         let recorded = condition::tree_failure(end)?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for
         // it.
-        let inferred = end.give_up_text().is_none().then(|| self.culprit_event()).flatten();
-        Some(inferred.map_or(recorded, |fact| Cause::GaveUp {
-            path: Some(fact.path.clone()),
-            essential: false,
-            last: Box::new(Cause::Ended { detail: fact.outcome().to_owned() }),
-        }))
+        if end.give_up_text().is_none()
+            && let Some(fact) = self.culprit_event()
+        {
+            return Some(Cause::GaveUp {
+                path: Some(fact.path.clone()),
+                essential: false,
+                last: Box::new(Cause::Ended { detail: fact.outcome().to_owned() }),
+            });
+        }
+        Some(recorded)
     }
 
     /// Returns whether the tree was invalid at the start of a woodward that is still running. That

@@ -108,11 +108,14 @@ impl Host {
     /// Returns, for root, the other users who have a socket in one of their default directories.
     #[cfg(feature = "full")]
     pub(crate) fn other_users(&self) -> std::collections::BTreeSet<u32> {
+        if self.uid != 0 || self.named {
+            return std::collections::BTreeSet::new();
+        }
+
         let entries = |dir: &Path| {
             fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
         };
-        let searched =
-            ["/run/user"].into_iter().chain(SHARED).filter(|_| self.uid == 0 && !self.named);
+        let searched = ["/run/user"].into_iter().chain(SHARED);
         let user_of = |path: PathBuf| {
             let uid: u32 =
                 path.file_name()?.to_str()?.trim_start_matches("woodward-").parse().ok()?;
@@ -242,8 +245,12 @@ impl Host {
     /// Returns the directories that this user's daemons may be using, whichever session started
     /// them.
     fn own_dirs(&self) -> Vec<PathBuf> {
-        let mut all = if self.has_sessions() { self.searched() } else { self.runtime.clone() };
-        all.retain(|dir| !self.has_sessions() || dir != Path::new(SYSTEM));
+        if !self.has_sessions() {
+            return self.runtime.clone();
+        }
+
+        let mut all = self.searched();
+        all.retain(|dir| dir != Path::new(SYSTEM));
         all
     }
 
@@ -488,9 +495,12 @@ fn is_full(error: &io::Error) -> bool {
 /// after `su`. In those cases the user's own session directory is searched too.
 fn extra_search_dirs(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     let is_own = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.uid() == uid);
-    let own = uid != 0 && !session.is_some_and(is_own);
-    let own = own.then(|| PathBuf::from(format!("/run/user/{uid}/woodward")));
-    own.into_iter().chain([PathBuf::from(SYSTEM)]).collect()
+    let mut directories = Vec::new();
+    if uid != 0 && !session.is_some_and(is_own) {
+        directories.push(PathBuf::from(format!("/run/user/{uid}/woodward")));
+    }
+    directories.push(PathBuf::from(SYSTEM));
+    directories
 }
 
 /// Returns the fallback directories in world-writable locations, for a user without a usable
@@ -517,9 +527,14 @@ fn is_in(file: &Path, dir: &Path) -> bool {
 pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
     let host = Host::here(&Settings::default());
     let own = host.runtime.iter().find(|dir| socket.parent() == Some(dir.as_path()));
-    let lost = own.filter(|dir| host.prepare_runtime_dir(dir).is_err());
-    lost.and_then(|_| Some(host.runtime_dir().ok()?.join(socket.file_name()?)))
-        .unwrap_or_else(|| socket.to_owned())
+    if let Some(own) = own
+        && host.prepare_runtime_dir(own).is_err()
+        && let Ok(other) = host.runtime_dir()
+        && let Some(name) = socket.file_name()
+    {
+        return other.join(name);
+    }
+    socket.to_owned()
 }
 
 /// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved
@@ -540,7 +555,9 @@ pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
     // Errors are ignored, because clients do not need the link to find a socket in the usual
     // directories.
     let _ = fs::remove_file(&link);
-    let _ = socket.map(|socket| std::os::unix::fs::symlink(socket, &link));
+    if let Some(socket) = socket {
+        let _ = std::os::unix::fs::symlink(socket, &link);
+    }
 }
 
 /// Returns the sockets in `dir`, sorted by name.

@@ -80,8 +80,8 @@ pub(super) async fn unsilence<H: DaemonApi>(
     let path = resolve(&server, &list, asked)?;
 
     let has_own = list.silences.iter().any(|silence| is_within(&silence.path, &path));
-    if let Some(wider) =
-        list.silences.iter().find(|silence| !has_own && is_within(&path, &silence.path))
+    if !has_own
+        && let Some(wider) = list.silences.iter().find(|silence| is_within(&path, &silence.path))
     {
         let wider = if wider.path.is_empty() { "--all" } else { &wider.path };
         let error = format!("cannot end the silence of {path}: it is part of a wider silence");

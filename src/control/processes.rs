@@ -124,11 +124,10 @@ pub(crate) fn description(info: &Info<'_>) -> String {
         "STOPPED" | "EXITED" => local_time(from_rfc3339(&row.since).unwrap_or(0)),
         "BACKOFF" | "FATAL" => match row.cause().map(Cause::innermost) {
             Some(Cause::ExitedBeforeReady { .. }) => {
-                "Exited too quickly (process log may have details)"
+                "Exited too quickly (process log may have details)".to_owned()
             }
-            _ => return with_program_names(row.reason.as_deref().unwrap_or_default()).into_owned(),
-        }
-        .to_owned(),
+            _ => with_program_names(row.reason.as_deref().unwrap_or_default()).into_owned(),
+        },
         _ => String::new(),
     }
 }
@@ -150,7 +149,7 @@ pub(crate) fn differences<'g>(
     let lists = [(removed.collect(), "disappeared"), (changed, "changed"), (added, "available")];
     lists
         .into_iter()
-        .flat_map(|(list, word)| list.into_iter().map(move |group| (group.name.as_str(), word)))
+        .flat_map(|(list, label)| list.into_iter().map(move |group| (group.name.as_str(), label)))
         .collect()
 }
 

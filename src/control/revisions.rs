@@ -57,9 +57,10 @@ pub(super) fn resolve_tree(
         }
     };
     found.map(|plan| plan.tree.id.to_string()).ok_or_else(|| {
-        let error = name.map_or("cannot tell which tree is meant".to_owned(), |name| {
-            format!("cannot find the tree {name}")
-        });
+        let error = match name {
+            Some(name) => format!("cannot find the tree {name}"),
+            None => "cannot tell which tree is meant".to_owned(),
+        };
         let names: Vec<&str> = plans.iter().map(|plan| plan.name()).collect();
         ApiError::with_code(Code::Usage, error)
             .hint(format!("name one of these trees: {}", names.join(", ")))
@@ -91,7 +92,10 @@ pub(super) async fn list<H: DaemonApi>(
     for tree in &trees {
         all.extend(runtime.changes().list_revisions(tree, number).await);
     }
-    if let (Some(number), [tree], true) = (number, trees.as_slice(), all.is_empty()) {
+    if let Some(number) = number
+        && let [tree] = trees.as_slice()
+        && all.is_empty()
+    {
         let error = format!(
             "cannot show revision {number} of {tree}: it does not exist, or is no longer kept"
         );
@@ -267,8 +271,11 @@ impl<H: DaemonApi> Relay<H> {
                         self.announced = Some(event.path.clone());
                     }
                     // A failed preview would keep the web console from applying the valid trees.
-                    self.left_out
-                        .extend(notice.invalid_tree.filter(|_| !terms.dry).map(still_invalid));
+                    if let Some(tree) = notice.invalid_tree
+                        && !terms.dry
+                    {
+                        self.left_out.push(still_invalid(tree));
+                    }
                     if event.marks().apply_first && !event.has_kind(EventKind::StartedByApply) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
@@ -278,7 +285,7 @@ impl<H: DaemonApi> Relay<H> {
 
                     self.cut.note(&event);
                     self.send(&Step::Fact(event)).await;
-                    if let Some(tree) = self.deferred.take_if(|_| !wait) {
+                    if !wait && let Some(tree) = self.deferred.take() {
                         self.trees.push(tree);
                         break Ok(self.accept(&HashMap::new(), &terms).await);
                     }
@@ -322,7 +329,10 @@ impl<H: DaemonApi> Relay<H> {
 
         for Outcome { tree, revision, failure } in outcomes {
             let row = self.daemon.view().row(&tree).cloned().map(Box::new);
-            let lines = self.output.remove(&tree).filter(|_| failure.is_some()).unwrap_or_default();
+            let lines = match self.output.remove(&tree) {
+                Some(lines) if failure.is_some() => lines,
+                _ => Vec::new(),
+            };
             let cut = wait.then(|| {
                 self.cut.paths().into_iter().filter(|path| is_within(path, &tree)).collect()
             });
@@ -409,9 +419,9 @@ impl<H: DaemonApi> Relay<H> {
     async fn next(&mut self, following: &mut Following) -> Option<Update> {
         loop {
             let fact = async {
-                match self.facts.as_mut().filter(|_| !self.is_paused) {
-                    Some(facts) => facts.recv().await,
-                    None => std::future::pending().await,
+                match &mut self.facts {
+                    Some(facts) if !self.is_paused => facts.recv().await,
+                    _ => std::future::pending().await,
                 }
             };
             let fact = tokio::select! {
@@ -432,8 +442,10 @@ impl<H: DaemonApi> Relay<H> {
         // Only the events that are queued now are forwarded, so that a busy tree cannot delay the
         // outcome.
         for _ in 0..self.facts.as_ref().map_or(0, broadcast::Receiver::len) {
-            match self.facts.as_mut().filter(|_| !self.is_paused).map(broadcast::Receiver::try_recv)
-            {
+            if self.is_paused {
+                return;
+            }
+            match self.facts.as_mut().map(broadcast::Receiver::try_recv) {
                 Some(Ok(fact)) => self.forward(&fact).await,
                 Some(Err(TryRecvError::Lagged(count))) => self.send(&Step::skipped(count)).await,
                 _ => return,

@@ -77,27 +77,8 @@ pub(super) async fn show<H: DaemonApi>(
         stays_up: Vec::new(),
     };
 
-    let worker = planned.as_ref().and_then(|planned| planned.worker);
-    if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
-        let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
-        let probe = crate::record::events::fact::probe(&busy.probe);
-        let max = crate::record::format::span(busy.max);
-        shown
-            .settings
-            .push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
-        for (key, command) in [("drain", &busy.drain), ("resume", &busy.resume)] {
-            let command = command
-                .as_ref()
-                .map(|it| crate::util::secrets::hide_arguments(secrets, it).join(" "));
-            shown.settings.extend(command.map(|command| (key.to_owned(), command)));
-        }
-    }
-
-    if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
-        let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
-        let command = crate::util::secrets::hide_arguments(secrets, &hook.command).join(" ");
-        let within = crate::record::format::span(hook.within);
-        shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
+    if let Some(planned) = &planned {
+        planned.add_stop_hooks(&mut shown.settings);
     }
 
     if let Ok(runtime) = server.daemon.handle() {
@@ -150,9 +131,9 @@ fn describe_outdated(shown: &mut Shown, running: Option<Vec<String>>) {
         shown.path
     );
     let mut lines = vec![("pending".to_owned(), text)];
-    lines.extend(
-        (planned != shown.command).then(|| ("new command".to_owned(), shell_quote(&planned))),
-    );
+    if planned != shown.command {
+        lines.push(("new command".to_owned(), shell_quote(&planned)));
+    }
     shown.settings.splice(..0, lines);
 }
 
@@ -206,19 +187,41 @@ impl<'a> ChildPlan<'a> {
         self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
+    /// Adds the keys for the busy check and for the commands that run around a stop.
+    fn add_stop_hooks(&self, settings: &mut Vec<(String, String)>) {
+        let Some(worker) = self.worker else { return };
+
+        if let Some(busy) = &worker.busy {
+            let probe = hide(self.secrets, &fact::probe(&busy.probe));
+            settings.push(("busy".to_owned(), format!("{probe}, at most {}", span(busy.max))));
+            for (key, command) in [("drain", &busy.drain), ("resume", &busy.resume)] {
+                if let Some(command) = command {
+                    settings
+                        .push((key.to_owned(), hide_arguments(self.secrets, command).join(" ")));
+                }
+            }
+        }
+
+        if let Some(hook) = &worker.before_kill {
+            let command = hide_arguments(self.secrets, &hook.command).join(" ");
+            let within = span(hook.within);
+            settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
+        }
+    }
+
     /// Returns the child's keys with a short description of each value. `set` lists the limits
     /// overridden by `woodward set`, each with its value in the tree file.
     fn settings(&self, set: &[(String, Option<String>)]) -> Vec<(String, String)> {
         let mut all = Vec::new();
-        let mut say =
+        let mut add =
             |key: &str, text: String| all.push((key.to_owned(), hide(self.secrets, &text)));
         if let Some(link) = self.worker.and_then(|worker| worker.runbook.as_ref()) {
-            say("runbook", link.clone());
+            add("runbook", link.clone());
         }
 
         if let Some(supervisor) = self.supervisor {
             let period = span(std::time::Duration::from_secs(supervisor.period.into()));
-            say(
+            add(
                 "limit",
                 format!(
                     "{} in {period}, then {}",
@@ -235,14 +238,16 @@ impl<'a> ChildPlan<'a> {
             match external {
                 Some(external) => {
                     if let Some(text) = external.condition() {
-                        say("ready", text);
+                        add("ready", text);
                     }
                 }
-                None => say("restart", restart_type_name(&child.restart)),
+                None => add("restart", restart_type_name(&child.restart)),
             }
 
             if let Kind::Worker(worker) = &child.kind {
-                if let Some(limit) = worker.limit.as_ref().filter(|_| external.is_none()) {
+                if let Some(limit) = &worker.limit
+                    && external.is_none()
+                {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
                     let text = format!(
                         "own restart limit of {} in {period}, then {}",
@@ -252,68 +257,37 @@ impl<'a> ChildPlan<'a> {
                     let counts = limit
                         .min_uptime
                         .map(|time| format!("; counts only runs shorter than {}", span(time)));
-                    say("limit", text + &counts.unwrap_or_default());
+                    add("limit", text + &counts.unwrap_or_default());
                 }
-                if let Some((plan, probe)) =
-                    self.worker.and_then(|plan| Some((plan, plan.ready.as_ref()?)))
+                if let Some(plan) = self.worker
+                    && let Some(probe) = &plan.ready
                 {
                     let options = plan.probing().for_ready(probe).describe_options();
                     let within = worker.ready.within.map(|time| format!(", within {}", span(time)));
-                    say(
+                    add(
                         "ready",
                         format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()),
                     );
                 }
             }
 
-            if let Some((plan, health)) =
-                self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?)))
-            {
-                say("checks", describe_health_check(health, plan.probing()));
-            }
-            if let Some(text) = self.worker.and_then(|plan| plan.probing().describe_action()) {
-                say("unhealthy", text);
-            }
-            if let Some(text) = self.worker.and_then(|plan| plan.identity.describe_scheduling()) {
-                say("scheduling", text);
-            }
-            if let Some(worker) = self.worker.filter(|worker| !worker.credentials.is_empty()) {
-                let sources = worker
-                    .credentials
-                    .iter()
-                    .map(|(name, source)| format!("{name} from {}", source.display()));
-                say("credentials", sources.collect::<Vec<_>>().join(", "));
-            }
-
-            if let Some(resources) = self.worker.map(|worker| &worker.resources) {
-                for limit in &LIMITS {
-                    let by_hand = set.iter().find(|(key, _)| key == limit.key);
-                    let text = match (resources.text(limit.key), by_hand) {
-                        (None, None) => continue,
-                        (text, None) => text.unwrap_or_default(),
-                        (text, Some((_, of_files))) => format!(
-                            "{}, set at runtime; the tree file has {}",
-                            text.as_deref().unwrap_or("nothing"),
-                            of_files.as_deref().unwrap_or("nothing")
-                        ),
-                    };
-                    say(limit.key, text);
-                }
+            if let Some(worker) = self.worker {
+                describe_worker(worker, set, &mut add);
             }
 
             if !child.after.is_empty() {
-                say("after", child.after.join(", "));
+                add("after", child.after.join(", "));
             }
             if !child.optional_after().is_empty() {
-                say("optional_after", child.optional_after().join(", "));
+                add("optional_after", child.optional_after().join(", "));
             }
             if !child.restart_with().is_empty() {
-                say("restart_with", child.restart_with().join(", "));
+                add("restart_with", child.restart_with().join(", "));
             }
             if external.is_some() {
                 return all;
             }
-            say(
+            add(
                 "shutdown",
                 match child.shutdown {
                     Shutdown::BrutalKill => "brutal_kill".to_owned(),
@@ -324,6 +298,46 @@ impl<'a> ChildPlan<'a> {
         }
 
         all
+    }
+}
+
+/// Reports a service's health check, scheduling, credentials and resource limits. `set` lists the
+/// limits overridden by `woodward set`.
+fn describe_worker(
+    worker: &WorkerPlan,
+    set: &[(String, Option<String>)],
+    add: &mut dyn FnMut(&str, String),
+) {
+    if let Some(health) = &worker.health {
+        add("checks", describe_health_check(health, worker.probing()));
+    }
+    if let Some(text) = worker.probing().describe_action() {
+        add("unhealthy", text);
+    }
+    if let Some(text) = worker.identity.describe_scheduling() {
+        add("scheduling", text);
+    }
+    if !worker.credentials.is_empty() {
+        let sources = worker
+            .credentials
+            .iter()
+            .map(|(name, source)| format!("{name} from {}", source.display()));
+        add("credentials", sources.collect::<Vec<_>>().join(", "));
+    }
+
+    let resources = &worker.resources;
+    for limit in &LIMITS {
+        let overridden = set.iter().find(|(key, _)| key == limit.key);
+        let text = match (resources.text(limit.key), overridden) {
+            (None, None) => continue,
+            (text, None) => text.unwrap_or_default(),
+            (text, Some((_, of_files))) => format!(
+                "{}, set at runtime; the tree file has {}",
+                text.as_deref().unwrap_or("nothing"),
+                of_files.as_deref().unwrap_or("nothing")
+            ),
+        };
+        add(limit.key, text);
     }
 }
 

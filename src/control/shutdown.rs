@@ -120,7 +120,8 @@ async fn begin<H: DaemonApi>(
 
     let facts = server.daemon.follow_facts();
     // A cluster node hands its failover groups over before it stops anything.
-    server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
+    let who = if server.cluster.is_some() { None } else { Some(who) };
+    server.daemon.end(who);
     Ok(facts)
 }
 

@@ -51,9 +51,11 @@ impl Target {
     pub fn client(&self) -> Result<Client, Failure> {
         // The settings only specify where to look for sockets, and reading them takes a large part
         // of a short command.
-        Ok(self
-            .socket()
-            .map_or_else(|| Client::find(None, &host()), |socket| Client::at(&socket))?)
+        let client = match self.socket() {
+            Some(socket) => Client::at(&socket)?,
+            None => Client::find(None, &host())?,
+        };
+        Ok(client)
     }
 
     /// Returns whether a socket was given, by `--socket` or `WOODWARD_SOCKET`.
@@ -91,15 +93,15 @@ pub fn host() -> Host {
     if let Some(places) = redirection() {
         return places;
     }
-    let settings = settings::load(&[]).map_or_else(
-        |refused| {
+    let settings = match settings::load(&[]) {
+        Ok(loaded) => loaded.settings,
+        Err(refused) => {
             print_stderr(format_args!(
                 "{refused}\nwarning: cannot read the settings; looking for daemons in the default directories"
             ));
             Settings::default()
-        },
-        |loaded| loaded.settings,
-    );
+        }
+    };
     let host = Host::here(&settings);
     *LAST_HOST.locked() = Some(host.clone());
     host

@@ -49,10 +49,8 @@ pub(super) async fn up<H: DaemonApi>(
     let now = Moment::now();
     let is_missing = |child: &ChildState| {
         // Only a service that has failed needs its `min_uptime`, which takes time to look up.
-        let plan = child
-            .limit
-            .filter(|limit| limit.used > 0)
-            .and_then(|_| daemon.plan_excerpt(&child.path));
+        let has_failed = child.limit.is_some_and(|limit| limit.used > 0);
+        let plan = if has_failed { daemon.plan_excerpt(&child.path) } else { None };
         !is_up(child, &Uptimes::new(Proof::Readiness, plan.as_ref().map(|plan| &plan.tree)), now)
     };
 

@@ -70,7 +70,10 @@ impl<H: DaemonApi> Backend<H> {
 
     /// Returns when the daemon started, as in [`View::started`].
     pub(super) fn started(&self) -> String {
-        self.runtime.as_ref().map_or_else(|| self.view().started.clone(), Handle::started)
+        match &self.runtime {
+            Some(runtime) => runtime.started(),
+            None => self.view().started.clone(),
+        }
     }
 
     /// Returns the notes that `status` prints.
@@ -94,7 +97,10 @@ impl<H: DaemonApi> Backend<H> {
     /// Returns a view with at least the rows at and below `top`, and those that their conditions
     /// depend on.
     pub(super) fn view_around(&self, top: &str) -> Arc<View> {
-        self.runtime.as_ref().map_or_else(|| self.view(), |runtime| runtime.view_around(top))
+        match &self.runtime {
+            Some(runtime) => runtime.view_around(top),
+            None => self.view(),
+        }
     }
 
     /// Returns at least the children at and below `top`, and those that their conditions depend on.
@@ -151,20 +157,22 @@ impl<H: DaemonApi> Backend<H> {
 
     /// Returns a plan that has at least the child at `path` and the supervisors above it.
     pub(super) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
-        self.runtime
-            .as_ref()
-            .map_or_else(|| self.plan_of(path), |runtime| runtime.plan_excerpt(path))
+        match &self.runtime {
+            Some(runtime) => runtime.plan_excerpt(path),
+            None => self.plan_of(path),
+        }
     }
 
     /// Returns paths of rows and of planned services, including all that end with `end`. If there
     /// is no such path, it returns all paths, so that a similar one can be suggested.
     pub(super) fn candidate_paths(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
-        let indexed = self.runtime.as_ref().map(|runtime| runtime.paths_matching(end));
-        let all =
-            || (self.view().rows().map(|row| row.path.clone()).collect(), self.planned_paths());
-        indexed
-            .filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty())
-            .unwrap_or_else(all)
+        if let Some(runtime) = &self.runtime {
+            let (rows, planned) = runtime.paths_matching(end);
+            if !rows.is_empty() || !planned.is_empty() {
+                return (rows, planned);
+            }
+        }
+        (self.view().rows().map(|row| row.path.clone()).collect(), self.planned_paths())
     }
 
     /// Returns the last `count` lines of one generation only, because the next one may already be

@@ -38,7 +38,7 @@ impl Connections {
         uri: &str,
     ) -> Result<T, ApiError> {
         let body = self.fetch(socket, uri).await;
-        body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
+        body.and_then(|body| parse(&body)).map_err(|error| error.into_problem(socket))
     }
 
     /// Sends a GET request and returns the body of the response.

@@ -105,7 +105,7 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<ApiError>) 
     for (socket, answer) in identify_all(sockets, &Connections::default()).await {
         match answer {
             Ok((endpoint, _)) => there.push(endpoint),
-            Err(miss) => away.push(miss.into_problem(&socket)),
+            Err(error) => away.push(error.into_problem(&socket)),
         }
     }
     (there, together(away))
@@ -123,7 +123,7 @@ pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
             .await;
     answers
         .into_iter()
-        .map(|(socket, answer)| answer.map_err(|miss| miss.into_problem(&socket)))
+        .map(|(socket, answer)| answer.map_err(|error| error.into_problem(&socket)))
         .collect()
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn discover_one(
     connections: &Connections,
 ) -> Result<(Answers, DetailsBySocket), ApiError> {
     let (endpoint, details) =
-        identify(socket, connections).await.map_err(|miss| miss.into_problem(socket))?;
+        identify(socket, connections).await.map_err(|error| error.into_problem(socket))?;
     Ok((Answers { endpoints: vec![endpoint], silent: None }, [(socket.to_owned(), details)].into()))
 }
 
@@ -156,21 +156,11 @@ pub(super) async fn discover_all(
                 others.push(socket)
             }
             Err(RequestError::Connect(_)) => {}
-            Err(miss) => silent.push(miss.into_problem(&socket)),
+            Err(error) => silent.push(error.into_problem(&socket)),
         }
     }
 
-    for (at, one) in endpoints.iter().enumerate() {
-        for other in &endpoints[at + 1..] {
-            if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
-                let (one, other) = (one.socket.display(), other.socket.display());
-                let error =
-                    format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
-                return Err(ApiError::with_code(Code::Usage, error)
-                    .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
-            }
-        }
-    }
+    check_unique_trees(&endpoints)?;
 
     if !endpoints.is_empty() {
         // A daemon that denies access belongs to another user, and is ignored.
@@ -201,7 +191,24 @@ pub(super) async fn discover_all(
     Err(ApiError::with_code(Code::NoDaemon, error).hint(hint))
 }
 
-/// Merges several problems into one, with the code and hint of the first.
+/// Fails if two daemons have a tree with the same ID.
+fn check_unique_trees(endpoints: &[Endpoint]) -> Result<(), ApiError> {
+    for (at, one) in endpoints.iter().enumerate() {
+        for other in &endpoints[at + 1..] {
+            if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
+                let (one, other) = (one.socket.display(), other.socket.display());
+                let error =
+                    format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
+                return Err(ApiError::with_code(Code::Usage, error)
+                    .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
+            }
+        }
+    }
+
+    Ok(())
+}
+
+/// Merges several errors into one, with the code and hint of the first.
 pub fn together(problems: Vec<ApiError>) -> Option<ApiError> {
     problems
         .into_iter()

@@ -154,7 +154,8 @@ impl Client {
 
         // pm2 numbers its processes, and any short name is near to a number.
         let is_number = asked.bytes().all(|byte| byte.is_ascii_digit());
-        match self.locate_foreign(asked).or(nearest.filter(|_| !is_number)) {
+        let nearest = if is_number { None } else { nearest };
+        match self.locate_foreign(asked).or(nearest) {
             Some(path) => format!("did you mean {path}?"),
             None => "list all paths with woodward status".to_owned(),
         }

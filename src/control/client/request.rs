@@ -46,9 +46,12 @@ pub(crate) fn act_for(operator: String) {
 /// names one already.
 pub(crate) fn with_requester(uri: &str) -> Option<String> {
     let by = REQUESTER.get_or_init(|| std::env::var(REQUESTER_VARIABLE).ok()).as_ref()?;
+    if uri.split(['?', '&']).any(|pair| pair.starts_with("by=")) {
+        return None;
+    }
+
     let separator = if uri.contains('?') { '&' } else { '?' };
-    (!uri.split(['?', '&']).any(|pair| pair.starts_with("by=")))
-        .then(|| format!("{uri}{separator}by={}", encode(by)))
+    Some(format!("{uri}{separator}by={}", encode(by)))
 }
 
 /// Sends one request to the daemon at `socket` and parses the JSON response.
@@ -57,7 +60,7 @@ pub async fn ask<T: DeserializeOwned>(
     socket: &Path,
     uri: &str,
 ) -> Result<T, ApiError> {
-    get(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
+    get(method, socket, uri).await.map_err(|error| error.into_problem(socket))
 }
 
 /// Sends a request to the daemon at `socket` and returns the response for streaming. There is no
@@ -67,7 +70,7 @@ pub async fn open(
     socket: &Path,
     uri: &str,
 ) -> Result<Response<Incoming>, ApiError> {
-    send(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
+    send(method, socket, uri).await.map_err(|error| error.into_problem(socket))
 }
 
 /// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends
@@ -80,7 +83,7 @@ pub async fn follow(
 ) -> Result<(), ApiError> {
     forward_lines(open(method, socket, uri).await?.into_body(), lines)
         .await
-        .map_err(|miss| miss.into_problem(socket))
+        .map_err(|error| error.into_problem(socket))
 }
 
 /// Forwards the lines of a response, until it ends or the receiver is dropped.
@@ -195,9 +198,9 @@ impl RequestError {
 /// replace. Returns `None` for a program that embeds woodward.
 pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     let pid = listener_pid(socket).await?;
-    let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let mut words = words.split(|byte| *byte == 0).skip(1);
-    (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
+    let cmdline = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut arguments = cmdline.split(|byte| *byte == 0).skip(1);
+    (arguments.next()? == b"daemon" && arguments.next()? == b"--socket").then_some(pid)
 }
 
 pub(super) async fn get<T: DeserializeOwned>(
@@ -287,8 +290,11 @@ async fn send(
     socket: &Path,
     uri: &str,
 ) -> Result<Response<Incoming>, RequestError> {
-    if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
+    if let Some(named) = with_requester(uri)
+        && method == Method::POST
+    {
         match send_as_is(method.clone(), socket, &named).await {
+            // An older daemon refuses `by`, and gets the request again without it.
             Err(RequestError::Refused(problem)) if compat::refuses_parameter(&problem, "by") => {}
             response => return response,
         }

@@ -57,12 +57,15 @@ impl<T> Route<T> {
 
     /// Adds a parameter if it has a value.
     pub(crate) fn optional(self, name: &str, value: Option<impl Display>) -> Route<T> {
-        value.into_iter().fold(self, |route, value| route.with(name, value))
+        match value {
+            Some(value) => self.with(name, value),
+            None => self,
+        }
     }
 
     /// Adds a flag if it is set. An earlier daemon would refuse a flag that it does not know.
     pub(crate) fn flag(self, name: &str, is_set: bool) -> Route<T> {
-        self.optional(name, is_set.then_some(true))
+        if is_set { self.with(name, true) } else { self }
     }
 
     /// Adds a parameter for each pair, whose name is appended to `prefix`.
@@ -103,7 +106,7 @@ impl<T: DeserializeOwned> Route<T> {
     /// Like [`Route::call`], with another timeout.
     pub(crate) async fn call_within(self, time: Duration, socket: &Path) -> Result<T, ApiError> {
         let body = request::fetch(time, self.method, socket, &self.uri).await;
-        body.and_then(|body| request::parse(&body)).map_err(|miss| miss.into_problem(socket))
+        body.and_then(|body| request::parse(&body)).map_err(|error| error.into_problem(socket))
     }
 }
 

@@ -16,8 +16,8 @@ use crate::record::analysis::condition::Condition::{
 };
 use crate::record::analysis::condition::RowCondition;
 
-/// The response of `/v1/cluster`. [`ClusterStatus`] is public and cannot gain fields, so the verdicts are
-/// kept beside it.
+/// The response of `/v1/cluster`. [`ClusterStatus`] is public and cannot gain fields, so the
+/// verdicts are kept beside it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
@@ -116,10 +116,9 @@ impl ClusterReport {
                 _ => Failsafe::Ready,
             };
             self.failsafe.insert(part.group.clone(), state);
-            if let Some(node) = part
-                .node
-                .as_deref()
-                .filter(|_| *status == Status::Active && self.status.is_up(part))
+            if let Some(node) = &part.node
+                && *status == Status::Active
+                && self.status.is_up(part)
             {
                 self.verdicts.insert(part.group.clone(), in_failsafe_mode(node));
             }
@@ -195,13 +194,15 @@ impl From<ClusterReport> for Value {
                 (&mut whole["groups"][at], json!(report.verdict(part)))
             {
                 group.extend(verdict);
-                group.extend(report.start(part).map(|start| ("start".to_owned(), json!(start))));
-                group.extend(
-                    report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))),
-                );
-                group.extend(
-                    report.survival(part).map(|(it, _)| ("survival".to_owned(), json!(it))),
-                );
+                if let Some(start) = report.start(part) {
+                    group.insert("start".to_owned(), json!(start));
+                }
+                if let Some(state) = report.failsafe(part) {
+                    group.insert("failsafe".to_owned(), json!(state));
+                }
+                if let Some((survival, _)) = report.survival(part) {
+                    group.insert("survival".to_owned(), json!(survival));
+                }
             }
         }
         whole
@@ -286,28 +287,27 @@ pub(crate) fn why_nowhere_to_go(cluster_status: &ClusterStatus, part: &Part) -> 
     })
 }
 
+/// Returns the verdict of a group that has no node.
+fn assess_unplaced(cluster_status: &ClusterStatus, part: &Part) -> RowCondition {
+    if is_retired(cluster_status, part) {
+        RowCondition::new(Stopped, "No node has its tree.")
+    } else if is_stopped(part) {
+        RowCondition::new(Stopped, format!("It was {}.", part.why))
+    } else if cluster_status.is_unread() {
+        RowCondition::new(Unknown, "etcd has not responded yet.")
+    } else if cluster_status.engine.is_none() && part.by.is_none() {
+        RowCondition::new(Starting, "It has not been placed yet.")
+    } else {
+        RowCondition::new(Failed, format!("It is not running on any node: {}.", part.why))
+    }
+}
+
 fn assess(
     cluster_status: &ClusterStatus,
     part: &Part,
     published: Option<RowCondition>,
 ) -> RowCondition {
-    let Some(name) = &part.node else {
-        return match () {
-            () if is_retired(cluster_status, part) => {
-                RowCondition::new(Stopped, "No node has its tree.")
-            }
-            () if is_stopped(part) => RowCondition::new(Stopped, format!("It was {}.", part.why)),
-            () if cluster_status.engine.is_none() && cluster_status.revision == 0 => {
-                RowCondition::new(Unknown, "etcd has not responded yet.")
-            }
-            () if cluster_status.engine.is_none() && part.by.is_none() => {
-                RowCondition::new(Starting, "It has not been placed yet.")
-            }
-            () => {
-                RowCondition::new(Failed, format!("It is not running on any node: {}.", part.why))
-            }
-        };
-    };
+    let Some(name) = &part.node else { return assess_unplaced(cluster_status, part) };
 
     if let Some(waits) = &part.waits {
         return RowCondition::new(Failed, format!("It {waits}."));

@@ -68,7 +68,8 @@ pub(super) async fn show<H: DaemonApi>(
     let assessments = Evidence { view: &handle.view(), etcd: &handle.etcd_state() }.assess();
     let report = report.with_failsafe(&handle.failsafe()).with_survival(&assessments);
     let report = report.with_starts(|group| handle.start(group));
-    Ok(json(StatusCode::OK, &if handle.is_cut_off() { report.without_etcd() } else { report }))
+    let report = if handle.is_cut_off() { report.without_etcd() } else { report };
+    Ok(json(StatusCode::OK, &report))
 }
 
 /// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power

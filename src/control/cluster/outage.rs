@@ -66,12 +66,11 @@ fn obstacle(handle: &Handle, request: &Request) -> Option<(String, String)> {
 
     // Without a lease, the engine itself refuses. With one, it would judge the request by outdated
     // heartbeats.
-    (handle.is_cut_off() && view.term.is_some()).then(|| {
-        (
-            format!("etcd does not respond to {me}"),
-            "repair etcd, or use a node that can reach it".to_owned(),
-        )
-    })
+    if handle.is_cut_off() && view.term.is_some() {
+        let hint = "repair etcd, or use a node that can reach it";
+        return Some((format!("etcd does not respond to {me}"), hint.to_owned()));
+    }
+    None
 }
 
 fn how_to_move(handle: &Handle, owner: &str) -> String {
@@ -94,7 +93,10 @@ pub(in crate::control) async fn check(
         }
     };
 
-    match timeout(TIMEOUT / 2, cleared).await.err().and_then(|_| obstacle(handle, request)) {
+    if timeout(TIMEOUT / 2, cleared).await.is_ok() {
+        return Ok(());
+    }
+    match obstacle(handle, request) {
         Some((why, hint)) => {
             Err(ApiError::with_code(Code::Failed, format!("cannot {action}: {why}")).hint(hint))
         }
@@ -113,18 +115,19 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, A
         view.groups.iter().any(|it| it.name == *group && it.nodes.contains(node))
     };
     let missing_standby = |owner: &Name| {
+        if dead.contains(owner) {
+            return None;
+        }
         let is_needed =
             |node: &&Name| promised.iter().any(|(group, of)| of == owner && needs(group, node));
-        dead.iter().find(is_needed).filter(|_| !dead.contains(owner))
+        dead.iter().find(is_needed)
     };
     let mut failing = dead.to_vec();
-    failing.extend(
-        promised
-            .iter()
-            .map(|(_, owner)| owner)
-            .filter(|owner| missing_standby(owner).is_some())
-            .cloned(),
-    );
+    for (_, owner) in &promised {
+        if missing_standby(owner).is_some() {
+            failing.push(owner.clone());
+        }
+    }
 
     let mut foreseen = view.foresee(&failing);
     if handle.is_cut_off() && view.pause.is_none() && (promised.is_empty() || foreseen.is_empty()) {

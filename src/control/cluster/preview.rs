@@ -47,9 +47,11 @@ pub(super) fn with_obstacles(
         }
     }
 
-    let Some(loss) = evidence.quorum_loss(dead).filter(|_| view.pause.is_none()) else {
+    let Some(loss) = evidence.quorum_loss(dead) else { return forecasts };
+    // During a pause, services keep running without etcd.
+    if view.pause.is_some() {
         return forecasts;
-    };
+    }
     let failsafe = handle.failsafe();
     let has_promises = |group: &Name| {
         let loses_a_node = view

@@ -152,12 +152,15 @@ impl<H: DaemonApi> CommandTask<H> {
                 verdict_due = clock::now() + VERDICT_DELAY;
             }
             let start = cluster.start(&self.path).filter(|start| start.epoch == part.epoch);
-            let is_pending =
-                start.as_ref().map_or(is_new && clock::now() < verdict_due, |it| it.is_pending);
-            // The failure of an earlier start may have been repaired since.
-            let failure = start
-                .and_then(|it| it.failure)
-                .filter(|_| is_new || cluster.trouble(&self.path).is_some());
+            let is_pending = match &start {
+                Some(start) => start.is_pending,
+                None => is_new && clock::now() < verdict_due,
+            };
+            let failure = match start.and_then(|start| start.failure) {
+                // The failure of an earlier start may have been repaired since.
+                Some(why) if is_new || cluster.trouble(&self.path).is_some() => Some(why),
+                _ => None,
+            };
 
             match &part.node {
                 Some(node) if is_active && *node == status.node => return Ok(Placement::Here),
@@ -194,8 +197,9 @@ impl<H: DaemonApi> CommandTask<H> {
 
             // The request first leaves the group without a node. That is final only if no node can
             // take it.
-            if let Some(why) =
-                why_nowhere_to_go(&status, part).filter(|_| is_new && part.node.is_none())
+            if is_new
+                && part.node.is_none()
+                && let Some(why) = why_nowhere_to_go(&status, part)
             {
                 return Err(cannot(&format!("no node is able to run it: {why}")));
             }

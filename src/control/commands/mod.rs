@@ -443,7 +443,10 @@ impl<H: DaemonApi> CommandTask<H> {
             return self.send(&self.outcome(&self.path, refused, Vec::new())).await;
         }
 
-        let top = parent(&self.path).filter(|_| !goes_along.is_empty()).unwrap_or(&self.path);
+        let top = match parent(&self.path) {
+            Some(supervisor) if !goes_along.is_empty() => supervisor,
+            _ => &self.path,
+        };
         let goal = self.goal(&command, top, &impact, plan.as_deref());
         let follower = Follower {
             task: &self,
@@ -497,11 +500,8 @@ impl<H: DaemonApi> CommandTask<H> {
             }
             // The released API does not require another program's view to show a stop.
             ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
-                return self
-                    .daemon
-                    .handle()
-                    .is_ok()
-                    .then(|| Goal::stop(&self.path, &before()).with(impact));
+                let is_own_daemon = self.daemon.handle().is_ok();
+                return is_own_daemon.then(|| Goal::stop(&self.path, &before()).with(impact));
             }
             _ => return None,
         };

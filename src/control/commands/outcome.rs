@@ -127,12 +127,13 @@ impl<H: DaemonApi> Follower<'_, H> {
         };
         self.forward_queued().await;
 
-        let (task, is_reload) = (self.task, self.verb == "reload");
+        let task = self.task;
+        let is_reload = self.verb == "reload";
         if is_reload && matches!(ending, Ending::Done) {
             sleep(RELOAD_TIME).await;
         }
         let mut outcome = self.outcome(ending).await;
-        if let Some(Step::Outcome { lines, .. }) = outcome.as_mut().filter(|_| is_reload) {
+        if is_reload && let Some(Step::Outcome { lines, .. }) = &mut outcome {
             *lines = task.daemon.lines_since(&task.path, began, LAST_LINES).await;
         }
         outcome
@@ -201,7 +202,10 @@ impl<H: DaemonApi> Follower<'_, H> {
             && let Ok(runtime) = daemon.handle()
             && let Some(run) = runtime.final_run(instance, path).await
         {
-            ending = judge.goal.judge_end(path, run).err().map_or(Ending::Done, Ending::EndedEarly);
+            ending = match judge.goal.judge_end(path, run) {
+                Ok(_) => Ending::Done,
+                Err(early) => Ending::EndedEarly(early),
+            };
         }
 
         self.forward_queued().await;
@@ -211,7 +215,7 @@ impl<H: DaemonApi> Follower<'_, H> {
     async fn follow_judge(&mut self, mut request: Request, judge: &mut Judge, top: &str) -> Ending {
         let CommandTask { daemon, path, sender, .. } = self.task;
         let mut announcer = Announcer::new();
-        let runtime = daemon.handle().ok().filter(|_| judge.goal.target == Target::Up);
+        let runtime = if judge.goal.target == Target::Up { daemon.handle().ok() } else { None };
         let ports = runtime.as_ref().and_then(|runtime| runtime.begin_port_check(path));
 
         'judging: loop {
@@ -266,7 +270,10 @@ impl<H: DaemonApi> Follower<'_, H> {
 
     async fn outcome(self, ending: Ending) -> Option<Step> {
         let Follower { task, verb, seen, .. } = self;
-        let about = seen.instance.as_deref().filter(|_| self.starts_instance).unwrap_or(&task.path);
+        let about = match &seen.instance {
+            Some(instance) if self.starts_instance => instance.as_str(),
+            _ => task.path.as_str(),
+        };
         let mut failed = seen.failed;
         let failure = seen
             .failure
@@ -308,9 +315,11 @@ impl<H: DaemonApi> Follower<'_, H> {
             }
         };
 
-        let lines = match failed.filter(|_| problem.is_some()) {
-            Some((path, generation)) => task.daemon.last_lines(&path, generation, LAST_LINES).await,
-            None => Vec::new(),
+        let lines = match failed {
+            Some((path, generation)) if problem.is_some() => {
+                task.daemon.last_lines(&path, generation, LAST_LINES).await
+            }
+            _ => Vec::new(),
         };
         Some(task.outcome(about, problem, lines))
     }

@@ -92,14 +92,19 @@ impl Gateway {
             match result {
                 Some(problem) => problems.push(problem),
                 None => {
-                    let _ = (answered + 1..hosts.len())
-                        .try_for_each(|_| results.recv_timeout(STARTUP_GRACE).map(drop));
+                    for _ in answered + 1..hosts.len() {
+                        if results.recv_timeout(STARTUP_GRACE).is_err() {
+                            break;
+                        }
+                    }
                     return Ok(gateway);
                 }
             }
         }
-        crate::control::client::together(problems)
-            .map_or(Ok(gateway), |problem| Err(problem.into()))
+        match crate::control::client::together(problems) {
+            Some(problem) => Err(problem.into()),
+            None => Ok(gateway),
+        }
     }
 
     /// Returns the directories in which a client finds exactly the forwarded daemons.
@@ -128,11 +133,11 @@ pub(crate) fn create_directory() -> std::io::Result<PathBuf> {
         let pid = name
             .to_str()
             .and_then(|name| name.strip_prefix(DIRECTORY_PREFIX)?.split_once('-')?.0.parse().ok());
-        if pid.is_some_and(|pid| {
+        let is_abandoned = pid.is_some_and(|pid| {
             nix::sys::signal::kill(Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
-        }) && entry
-            .metadata()
-            .is_ok_and(|meta| meta.is_dir() && meta.uid() == geteuid().as_raw())
+        });
+        if is_abandoned
+            && entry.metadata().is_ok_and(|meta| meta.is_dir() && meta.uid() == geteuid().as_raw())
         {
             let _ = fs::remove_dir_all(entry.path());
         }

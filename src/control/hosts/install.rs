@@ -310,11 +310,15 @@ impl Destination {
             return Err(silent.clone());
         }
         // A file without a readable id is invalid, and any daemon can report that.
-        all.pop().filter(|_| client.endpoints().len() == 1 || bundle.id.is_none()).ok_or_else(|| {
-            let error =
-                format!("cannot apply {name}: its tree is not running, and several daemons could take it");
-            ApiError::with_code(Code::Usage, error).hint("choose a daemon with --socket")
-        })
+        let is_unambiguous = client.endpoints().len() == 1 || bundle.id.is_none();
+        if is_unambiguous && let Some(destination) = all.pop() {
+            return Ok(destination);
+        }
+
+        let error = format!(
+            "cannot apply {name}: its tree is not running, and several daemons could take it"
+        );
+        Err(ApiError::with_code(Code::Usage, error).hint("choose a daemon with --socket"))
     }
 }
 
@@ -417,7 +421,8 @@ fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
     }
     let mut removed: Vec<String> = old.keys().map(|path| format!("remove {path}")).collect();
     removed.stable_sort();
-    [lines, removed].concat()
+    lines.extend(removed);
+    lines
 }
 
 pub(super) fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
@@ -440,7 +445,7 @@ pub(super) fn cannot_write(path: &Path, error: &io::Error) -> ApiError {
 impl FileSet {
     /// Adds the list of the layers that were copied for a tree file.
     pub(super) fn list_layers(&mut self, file: &Path, layers: &[PathBuf]) {
-        let list = serde_json::to_vec(layers).ok().filter(|_| !layers.is_empty());
+        let list = if layers.is_empty() { None } else { serde_json::to_vec(layers).ok() };
         self.0.insert(real_path(&list_of_copied_layers(file)), list.map(|list| (list, 0o644)));
     }
 

@@ -23,10 +23,10 @@ pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<Strin
     }
     for (selector, names) in excluded {
         // A misspelled exclusion would change the very host that it was meant to protect.
-        if !names
+        let is_known = names
             .iter()
-            .any(|name| seen.contains(name) || groups.hosts().any(|known| known == name))
-        {
+            .any(|name| seen.contains(name) || groups.hosts().any(|known| known == name));
+        if !is_known {
             return Err(Failure::usage(format!(
                 "cannot leave out {selector}: it is not among the hosts"
             ))

@@ -51,18 +51,17 @@ impl Levels {
         let mut probing = BTreeSet::new();
         for &(host, survey) in surveys {
             for group in &survey.groups {
-                groups.entry(&group.name).or_default().push(number(Unit::of(
-                    host,
-                    survey,
-                    &group.name,
-                )));
+                let unit = number(Unit::of(host, survey, &group.name));
+                groups.entry(&group.name).or_default().push(unit);
             }
             for row in survey.rows.iter().chain(&survey.planned) {
                 let path = row["path"].as_str().unwrap_or_default();
                 let unit = number(Unit::of(host, survey, path));
                 match row["provider"].as_str() {
                     Some(provider) => needs.push((unit, provider)),
-                    None if row["external"] == true => probing.extend([unit]),
+                    None if row["external"] == true => {
+                        probing.insert(unit);
+                    }
                     None => providers.entry(path).or_default().push(unit),
                 }
             }
@@ -71,9 +70,9 @@ impl Levels {
         let mut edges = vec![BTreeSet::new(); numbers.len()];
         for (unit, path) in needs {
             // A group that runs nowhere has no rows.
-            edges[unit].extend(
-                providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten(),
-            );
+            if let Some(needed) = providers.get(path).or_else(|| groups.get(tree_of(path))) {
+                edges[unit].extend(needed);
+            }
         }
 
         let levels = levels(&edges, &probing);
@@ -103,7 +102,10 @@ pub(crate) fn rollout_stages(
     let level = |&(host, survey, tree): &Target<'_>| {
         let all = survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
         let of = |tree: &str| levels.of(&Unit::of(host, survey, tree));
-        let level = tree.map_or_else(|| all.map(|tree| of(tree)).max().unwrap_or(0), of);
+        let level = match tree {
+            Some(tree) => of(tree),
+            None => all.map(|tree| of(tree)).max().unwrap_or(0),
+        };
         if is_reversed { usize::MAX - level } else { level }
     };
     let groups = |&(host, survey, tree): &Target<'_>, owned: bool| -> Vec<Unit> {

@@ -53,10 +53,10 @@ fn plans(
     let running = || Destination::of_running(query.socket.clone()).unwrap_or_default();
     match preview {
         Preview::Files(bundle) => {
-            let checked = first_trees.map_or_else(
-                || Installation::with_plan(bundle),
-                |it| Installation::first(bundle, it),
-            );
+            let checked = match first_trees {
+                Some(trees) => Installation::first(bundle, trees),
+                None => Installation::with_plan(bundle),
+            };
             checked.into_iter().map(|(_, plan)| plan).collect()
         }
         Preview::Reread(vars) => {
@@ -77,7 +77,9 @@ fn plans(
                 .and_then(|place| revert::restore(place, target).ok()?);
             let has_files =
                 restored.as_ref().is_some_and(|(it, _)| !it.named.digests_before().is_empty());
-            restorable.extend(has_files.then(|| target.tree.clone()));
+            if has_files {
+                restorable.push(target.tree.clone());
+            }
             restored.and_then(|(_, plan)| plan).into_iter().collect()
         }
     }

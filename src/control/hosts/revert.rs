@@ -84,7 +84,8 @@ pub(super) fn restore(
     layers.extend(staged.0.keys().filter(is_recreated).cloned());
     staged.list_layers(&file, &layers);
 
-    let (mut new, mut old) = (FileSet::default(), FileSet::default());
+    let mut new = FileSet::default();
+    let mut old = FileSet::default();
     for (path, content) in staged.0.clone() {
         let before = on_disk(&path)?;
         if before.as_ref().map(|(bytes, _)| bytes) != content.as_ref().map(|(bytes, _)| bytes) {
@@ -122,7 +123,8 @@ fn kept_files(
     for changed in target.changed(file, &running.left_out()) {
         let ChangedPath { root, files: differences } = &changed;
         let Some(&Some(digest)) = digests.get(from_path(root).as_str()) else { return Ok(None) };
-        let (kept, files) = (Kept::of(file, root), target.files(root));
+        let kept = Kept::of(file, root);
+        let files = target.files(root);
         let needed: Vec<&PathBuf> =
             differences.iter().filter(|it| it.before.is_some()).map(|it| &it.name).collect();
 
@@ -150,8 +152,8 @@ fn kept_files(
 /// Returns what a rollback does to the files that the services name.
 pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
-    let restored =
-        destination.map(|destination| restore(destination, revert)).transpose()?.flatten();
+    let Some(destination) = destination else { return Ok(Vec::new()) };
+    let restored = restore(destination, revert)?;
     Ok(restored.map(|(installation, _)| installation.named.describe()).unwrap_or_default())
 }
 

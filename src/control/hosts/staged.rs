@@ -66,7 +66,9 @@ impl Overlay for Staged {
         {
             let entry = real.join(path.file_name().unwrap_or_default());
             entries.retain(|other| other.file_name() != entry.file_name());
-            entries.extend(content.is_some().then_some(entry));
+            if content.is_some() {
+                entries.push(entry);
+            }
         }
         Ok(entries)
     }
@@ -77,12 +79,11 @@ impl Overlay for Staged {
 
     fn digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
         let listing = self.named.get(&normalize(path))?;
-        Some(Replacement::compare(&self.tree_file, path, listing, left_out, None).map(
-            |replacement| {
-                let digest = replacement.after;
-                self.replacements.locked().push(replacement);
-                digest
-            },
-        ))
+        let compared = Replacement::compare(&self.tree_file, path, listing, left_out, None);
+        Some(compared.map(|replacement| {
+            let digest = replacement.after;
+            self.replacements.locked().push(replacement);
+            digest
+        }))
     }
 }

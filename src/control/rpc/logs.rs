@@ -98,8 +98,9 @@ pub(super) async fn tail(
 ) -> Result<Value, RpcFault> {
     let overflows = move |size: u64| i128::from(size) > i128::from(offset) + i128::from(length);
     let range = move |size: u64, _| {
-        let has_news = overflows(size) || i128::from(size) > i128::from(offset);
-        (size.saturating_sub(if has_news { length.max(0).unsigned_abs() } else { 0 }), size)
+        let has_new_bytes = overflows(size) || i128::from(size) > i128::from(offset);
+        let wanted = if has_new_bytes { length.max(0).unsigned_abs() } else { 0 };
+        (size.saturating_sub(wanted), size)
     };
 
     let part = match file {
@@ -146,7 +147,7 @@ impl Cursor {
     /// Returns the bytes that have been added. A file that was rotated or cleared is read from its
     /// beginning.
     pub(in crate::control) async fn advance(&mut self) -> Vec<u8> {
-        let (inode, offset) = (self.inode, self.offset);
+        let Cursor { inode, offset, .. } = *self;
         let start =
             move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
         let range = move |size, now| (start(size, now), start(size, now) + MAX_CHUNK);

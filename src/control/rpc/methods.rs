@@ -304,7 +304,7 @@ impl Call<'_> {
         let names = |wanted: &str| {
             differences
                 .iter()
-                .filter(|(_, word)| *word == wanted)
+                .filter(|(_, label)| *label == wanted)
                 .map(|(name, _)| *name)
                 .collect::<Value>()
         };

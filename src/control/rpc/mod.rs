@@ -317,13 +317,10 @@ impl Server {
 
 async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> Result<(), StatusCode> {
     bytes.reserve(1024);
-    stream
-        .read_buf(bytes)
-        .await
-        .ok()
-        .filter(|length| *length > 0)
-        .map(drop)
-        .ok_or(StatusCode::BAD_REQUEST)
+    match stream.read_buf(bytes).await {
+        Ok(0) | Err(_) => Err(StatusCode::BAD_REQUEST),
+        Ok(_) => Ok(()),
+    }
 }
 
 /// Returns false if the client has disconnected or does not read.

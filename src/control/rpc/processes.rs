@@ -196,13 +196,13 @@ impl Call<'_> {
             Action::Signal(_) => processes::can_be_signalled(info.state),
             Action::ClearLogs => true,
         };
-        if let (true, Scope::Named(name), false) = (is_single, scope, found.iter().all(applies)) {
-            return Err(if matches!(action, Action::Start { .. }) {
-                ALREADY_STARTED
-            } else {
-                NOT_RUNNING
-            }
-            .with(name));
+        if is_single
+            && let Scope::Named(name) = scope
+            && !found.iter().all(applies)
+        {
+            let fault =
+                if matches!(action, Action::Start { .. }) { ALREADY_STARTED } else { NOT_RUNNING };
+            return Err(fault.with(name));
         }
         found.retain(applies);
         let group_priority = |info: &Info<'_>| {
@@ -212,15 +212,13 @@ impl Call<'_> {
 
         // All starts or stops begin before the first outcome is awaited.
         let begin = |info: &Info<'_>| {
-            let starts = matches!(action, Action::Start { .. });
-            (starts || matches!(action, Action::Stop { .. })).then(|| {
-                start_or_stop(
-                    self.server.handle.clone(),
-                    starts,
-                    info.process.path.clone(),
-                    self.who.clone(),
-                )
-            })
+            let starts = match action {
+                Action::Start { .. } => true,
+                Action::Stop { .. } => false,
+                _ => return None,
+            };
+            let path = info.process.path.clone();
+            Some(start_or_stop(self.server.handle.clone(), starts, path, self.who.clone()))
         };
         let begun: Vec<_> = found.iter().map(begin).collect();
 

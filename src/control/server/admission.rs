@@ -145,7 +145,10 @@ pub(in crate::control) fn take_tickets(
     // however many the services use.
     if u64::from(descriptor.cast_unsigned()) >= limit - reserve {
         // The administrator must still be able to find out what uses them, and to stop it.
-        uid.filter(|&uid| uid == 0 || uid == geteuid().as_raw())?;
+        let is_administrator = uid.is_some_and(|uid| uid == 0 || uid == geteuid().as_raw());
+        if !is_administrator {
+            return None;
+        }
         shares.push((Holder::Reserve, MAX_IN_RESERVE));
     }
     shares.into_iter().map(|(holder, most)| CONNECTIONS.take(holder, most)).collect()

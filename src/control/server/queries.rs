@@ -95,7 +95,10 @@ pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(
     daemon: &Backend<H>,
     asked: Option<String>,
 ) -> Result<String, ApiError> {
-    asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
+    match asked {
+        Some(asked) => resolve_one(daemon, &asked),
+        None => Ok(String::new()),
+    }
 }
 
 pub(in crate::control) async fn about<H: DaemonApi>(
@@ -200,7 +203,9 @@ pub(in crate::control) async fn why<H: DaemonApi>(
         .iter()
         .filter(|step| matches!(step.fact.event_kind(), EventKind::Ended | EventKind::StartFailed));
     let mut exited: Vec<String> = exits.map(|step| step.fact.path.clone()).collect();
-    exited.extend((why.left_out > 0).then(|| path.clone()));
+    if why.left_out > 0 {
+        exited.push(path.clone());
+    }
     exited.dedup();
     if !exited.is_empty() {
         server.daemon.read_out(&exited).await;

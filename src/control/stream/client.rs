@@ -76,9 +76,11 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
     let on_terminal = send.is_none() && is_interactive();
     let deadline = timeout.or(is_sending.then_some(SEND_TIMEOUT)).map(|time| clock::now() + time);
 
+    let window_size = || if on_terminal { WindowSize::of(io::stdout()) } else { None };
+
     let mut request = AttachRequest {
         mode: if read_only { AttachMode::Watch } else { AttachMode::Type },
-        size: WindowSize::of(io::stdout()).filter(|_| on_terminal),
+        size: window_size(),
         control_keys,
         strict: !on_terminal && !read_only,
         no_screen: is_sending,
@@ -126,7 +128,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
-        request.size = WindowSize::of(io::stdout()).filter(|_| on_terminal);
+        request.size = window_size();
         request.no_screen = true;
         let path = std::mem::take(&mut connection.path);
         connection =
@@ -299,7 +301,9 @@ impl Connection {
     }
 
     fn send(&mut self, frame: &Frame) {
-        self.unacknowledged += usize::from(frame.kind == frame::INPUT);
+        if frame.kind == frame::INPUT {
+            self.unacknowledged += 1;
+        }
         // If the daemon has closed the connection, its last frames are still to be read, and they
         // say why.
         let _ = self.stream.write_all(&frame.encode());
@@ -496,11 +500,10 @@ impl Client {
         let [has_data, has_input, has_signal] =
             sources.map(|fd| fd.is_some() && results.next() == Some(true));
 
-        let signal = self
-            .raw_mode
-            .as_ref()
-            .filter(|_| has_signal)
-            .and_then(|raw| raw.signals.receive().ok());
+        let signal = match &self.raw_mode {
+            Some(raw) if has_signal => raw.signals.receive().ok(),
+            _ => None,
+        };
         match (signal.map(i32::from), &mut connection, WindowSize::of(io::stdout())) {
             (Some(libc::SIGWINCH), Some(connection), Some(size)) => {
                 connection.send(&Frame::json(frame::RESIZE, &size))
@@ -540,10 +543,9 @@ impl Client {
             return Ok(Some(Ending::Exit(128 + libc::SIGHUP as u8)));
         }
 
-        let detach = piece[..length]
-            .iter()
-            .position(|key| *key == DETACH)
-            .filter(|_| self.is_console && on_terminal);
+        let can_detach = self.is_console && on_terminal;
+        let detach =
+            if can_detach { piece[..length].iter().position(|key| *key == DETACH) } else { None };
         let keys = &piece[..detach.unwrap_or(length)];
         let is_connected = connection.is_some();
         match connection {
@@ -562,8 +564,11 @@ impl Client {
         if detach.is_some() {
             self.reads_input = false;
             self.detaches_by = Some(clock::now() + DETACH_TIMEOUT);
+            if !is_connected {
+                return Ok(Some(self.detach()));
+            }
         }
-        Ok((detach.is_some() && !is_connected).then(|| self.detach()))
+        Ok(None)
     }
 
     fn show(&mut self, bytes: &[u8]) -> io::Result<()> {

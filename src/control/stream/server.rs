@@ -362,8 +362,13 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
             Ok(())
         };
         let copy = |from, kind| copy_output(from, kind, has_exited.clone(), writer);
+        let resize = |size| {
+            if let Some(pty) = &pty {
+                pty.resize(size);
+            }
+        };
         tokio::select! {
-            ended = reader.dispatch(sender, |size| pty.iter().for_each(|pty| pty.resize(size))) => ended.map(drop),
+            ended = reader.dispatch(sender, resize) => ended.map(drop),
             ended = copy_input(input, stdin, master, writer) => ended.map(drop),
             done = async { tokio::try_join!(wait, copy(output, frame::OUTPUT), copy(errors, frame::ERRORS)) } => {
                 done.map(drop)

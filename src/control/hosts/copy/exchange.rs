@@ -78,7 +78,10 @@ impl Exchanged {
                 }
             }
         }
-        file_systems.iter().try_for_each(|(_, file)| Ok(syncfs(file)?))
+        for (_, file) in &file_systems {
+            syncfs(file)?;
+        }
+        Ok(())
     }
 
     /// Opens or creates a directory, and removes what killed copies have left in it.
@@ -154,7 +157,10 @@ impl Pair {
             Err(Errno::EINVAL | Errno::ENOSYS | Errno::EXDEV) => {
                 let aside = OsString::from(format!("{}-old", hidden.display()));
                 rename(name, &aside)?;
-                rename(hidden, name).inspect_err(|_| drop(rename(&aside, name)))?;
+                if let Err(error) = rename(hidden, name) {
+                    let _ = rename(&aside, name);
+                    return Err(error);
+                }
                 rename(&aside, hidden)
             }
             result => Ok(result?),

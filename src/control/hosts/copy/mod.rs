@@ -86,10 +86,10 @@ impl Scan {
                 Found::File(entry, about) => {
                     let size = usize::try_from(about.len()).unwrap_or(usize::MAX);
                     if is_loaded(name) {
-                        COPY_SIZE.add(total, size)
+                        COPY_SIZE.add(total, size)?;
                     } else {
-                        COPY_SIZE.check(size)
-                    }?;
+                        COPY_SIZE.check(size)?;
+                    }
 
                     let mut bytes = Vec::with_capacity(size.min(FILE_SIZE.max));
                     let file = entry.open_to_read(Accept::Regular)?;
@@ -101,15 +101,17 @@ impl Scan {
                         .files
                         .insert(name.into(), (about.mode() & 0o777, hash_contents(&bytes)));
                     scan.about.insert(name.into(), about.clone());
-                    contents.extend(
-                        is_loaded(name).then(|| (name.into(), Base64::encode_string(&bytes))),
-                    );
+                    if is_loaded(name) {
+                        contents.insert(name.into(), Base64::encode_string(&bytes));
+                    }
                 }
                 Found::Directory { about, is_link } => {
                     // Its owner must be able to replace it later.
                     scan.listing.directories.insert(name.into(), about.mode() & 0o777 | 0o700);
                     scan.about.insert(name.into(), about.clone());
-                    scan.links.extend(is_link.then(|| name.into()));
+                    if is_link {
+                        scan.links.insert(name.into());
+                    }
                 }
                 Found::Other => {
                     scan.others.insert(name.into());

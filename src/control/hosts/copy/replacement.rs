@@ -129,12 +129,15 @@ impl Replacement {
         let changed: BTreeSet<PathBuf> =
             present.listing.names().chain(wanted.names()).filter(differs).cloned().collect();
 
-        let own = present
-            .about
-            .iter()
-            .filter(|(name, about)| about.is_file() && !foreign.contains(*name));
-        let size: u64 = own.filter(|_| !changed.is_empty()).map(|(_, about)| about.len()).sum();
-        COPY_SIZE.check(usize::try_from(size).unwrap_or(usize::MAX))?;
+        // A change keeps the present files for a rollback, so they must fit the limit too.
+        if !changed.is_empty() {
+            let own = present
+                .about
+                .iter()
+                .filter(|(name, about)| about.is_file() && !foreign.contains(*name));
+            let size: u64 = own.map(|(_, about)| about.len()).sum();
+            COPY_SIZE.check(usize::try_from(size).unwrap_or(usize::MAX))?;
+        }
 
         Ok(Replacement {
             named: named.to_owned(),
@@ -174,7 +177,10 @@ impl Replacement {
         let depth = name.iter().count();
         let children: BTreeSet<_> =
             within(&self.changed, name).filter_map(|it| it.iter().nth(depth)).collect();
-        children.into_iter().try_for_each(|child| self.add_steps(&name.join(child), steps))
+        for child in children {
+            self.add_steps(&name.join(child), steps)?;
+        }
+        Ok(())
     }
 
     fn describe(&self) -> Vec<String> {
@@ -204,9 +210,9 @@ impl Replacement {
         let names: BTreeSet<&PathBuf> = self.changed.iter().chain(replaced_links).collect();
         let mut lines: Vec<String> = names.into_iter().filter_map(line).collect();
         let more = lines.split_off(lines.len().min(MAX_LISTED)).len();
-        lines.extend(
-            (more > 0).then(|| format!("change {more} more files in {}", self.root.display())),
-        );
+        if more > 0 {
+            lines.push(format!("change {more} more files in {}", self.root.display()));
+        }
         lines
     }
 
