@@ -29,8 +29,12 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
         }
 
         let view = cluster.view();
+        if view.term.is_none() {
+            continue;
+        }
+
         let mut conditions = None;
-        for group in view.groups.iter().map(|group| &group.name).filter(|_| view.term.is_some()) {
+        for group in view.groups.iter().map(|group| &group.name) {
             let Some((epoch, owner)) = view.register.owner(group) else { continue };
             let start = cluster.starts.get(group).filter(|start| start.epoch == epoch.0);
             if start.is_some() && cluster.start(group) != start {

@@ -56,7 +56,9 @@ impl Deaths {
             }
 
             let is_due = *explained + wait <= now;
-            due.extend(is_due.then(|| death.clone()));
+            if is_due {
+                due.push(death.clone());
+            }
             !is_due
         });
 

@@ -18,7 +18,10 @@ const NOW: &str = "without waiting for busy services";
 
 /// Marks an operator's request as one that does not wait for busy services.
 pub(crate) fn hurried(order: Order) -> Order {
-    let text = order.text.map_or_else(|| NOW.to_owned(), |text| format!("{text} ({NOW})"));
+    let text = match order.text {
+        Some(text) => format!("{text} ({NOW})"),
+        None => NOW.to_owned(),
+    };
     Order { text: Some(text), ..order }
 }
 

@@ -96,8 +96,10 @@ impl Reading {
         let completed =
             command::run_program(os, program, Vec::new(), descriptors, TIMEOUT).await.ok()?;
 
+        if completed.status != ExitStatus::Code(0) {
+            return None;
+        }
         block_devices::uuid_in(&completed.output)
-            .filter(|_| completed.status == ExitStatus::Code(0))
     }
 }
 
@@ -132,8 +134,8 @@ impl Readings {
     pub(super) fn uuids(&self) -> Uuids {
         let mut uuids = Uuids::default();
         for ((group, path), reading) in &self.0 {
-            let (point, uuid) =
-                (&path.to_string_lossy(), reading.uuid.as_deref().unwrap_or_default());
+            let point = &path.to_string_lossy();
+            let uuid = reading.uuid.as_deref().unwrap_or_default();
             uuids
                 .probed
                 .push(Check::ProbedUuid { group, point, epoch: reading.epoch, uuid }.entry());

@@ -84,7 +84,8 @@ pub(super) async fn watch(
 
     loop {
         // The view is taken first, so that the mounts are newer than its epochs.
-        let (dispatcher, view) = (dispatcher.clone(), view.load_full());
+        let view = view.load_full();
+        let dispatcher = dispatcher.clone();
         let checked =
             spawn_blocking(move || (check_groups(&dispatcher, &view, &mut claimed), claimed));
         let ((groups, targets), still_claimed) = checked.await.unwrap_or_default();
@@ -120,7 +121,8 @@ fn check_groups(
     view: &View,
     claimed: &mut BTreeMap<PathBuf, Claimed>,
 ) -> (Vec<GroupReport>, Vec<Target>) {
-    let (mut reports, mut targets) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut targets = Vec::new();
     let Ok(table) = mounts::read() else { return (reports, targets) };
 
     for group in &view.groups {
@@ -143,7 +145,8 @@ fn check_groups(
         let is_mounted_elsewhere =
             group.nodes.iter().any(|node| *node != view.me && has_mount(node));
 
-        let (mut places, mut own_mounts) = (Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut own_mounts = Vec::new();
         for disk in disks {
             let claimed = claimed.entry(disk.path.clone()).or_default();
             claimed.retain(|device, (medium, _)| block_devices::medium(device) == *medium);

@@ -67,10 +67,10 @@ pub(super) async fn power_off(os: &Os, node: &str, agents: &[Agent]) -> Result<V
 pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     for agent in agents {
         let ended = run_action(os, node, agent, "on", agent.within).await;
-        let done = ended.and_then(
-            |(ended, text)| if ended == ExitStatus::Code(0) { Ok(()) } else { Err(text) },
-        );
-        done.map_err(|why| format!("{}: {why}", name(agent)))?;
+        match ended {
+            Ok((ExitStatus::Code(0), _)) => {}
+            Ok((_, why)) | Err(why) => return Err(format!("{}: {why}", name(agent))),
+        }
     }
     Ok(())
 }
@@ -234,14 +234,14 @@ impl Options {
     }
 
     /// Masks the secret option values in an agent's output.
-    fn mask_secrets(&self, words: &str) -> String {
+    fn mask_secrets(&self, text: &str) -> String {
         let is_secret = |name: &str| {
             secrets::names_a_secret(name)
                 || AGENT_SECRETS.iter().any(|part| name.to_lowercase().contains(part))
         };
         let known =
             self.0.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| value.clone());
-        secrets::hide(&known.collect::<Vec<_>>(), words)
+        secrets::hide(&known.collect::<Vec<_>>(), text)
     }
 }
 

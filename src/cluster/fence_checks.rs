@@ -157,7 +157,7 @@ impl AgentChecks {
         let beats = |node: &Name| {
             view.seen
                 .iter()
-                .any(|(of, sight)| of == node && matches!(sight, HeartbeatStatus::Fresh { .. }))
+                .any(|(of, status)| of == node && matches!(status, HeartbeatStatus::Fresh { .. }))
         };
         nodes.retain(|node| *node != self.me && beats(node));
         nodes
@@ -170,7 +170,7 @@ impl AgentChecks {
         let beats = view
             .seen
             .iter()
-            .any(|(of, sight)| **of == *node && matches!(sight, HeartbeatStatus::Fresh { .. }));
+            .any(|(of, status)| **of == *node && matches!(status, HeartbeatStatus::Fresh { .. }));
         let beats = beats || *self.me == *node;
 
         let mut asked = Vec::new();
@@ -195,8 +195,10 @@ impl AgentChecks {
         }
 
         let mut checks = Vec::new();
-        for check in asked {
-            checks.extend(check.await);
+        for task in asked {
+            if let Ok(check) = task.await {
+                checks.push(check);
+            }
         }
 
         if self.live_peers().iter().any(|peer| **peer == *node) {

@@ -51,12 +51,8 @@ impl JobClaims {
             if let Some(last) = last.filter(|last| !may_claim(due, last.due)) {
                 return Ok(last.due == due && last.by == claim.by);
             }
-            if self
-                .etcd
-                .write_job(path, revision, &value)
-                .await
-                .map_err(|error| self.explain(path, &error))?
-            {
+            let written = self.etcd.write_job(path, revision, &value).await;
+            if written.map_err(|error| self.explain(path, &error))? {
                 return Ok(true);
             }
         }

@@ -19,13 +19,13 @@ use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
 use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
-pub(super) async fn run(means: &RunnerContext, group: &Name) {
-    let mut pending = PendingHooks::of_group(&means.run, group);
+pub(super) async fn run(context: &RunnerContext, group: &Name) {
+    let mut pending = PendingHooks::of_group(&context.run, group);
     if pending.is_empty() {
         return;
     }
 
-    let Some(plan) = means.dispatcher.plan_of(group) else { return };
+    let Some(plan) = context.dispatcher.plan_of(group) else { return };
     let position = |hooks: &PendingHooks| {
         let planned = ChildPath::new(&hooks.path).planned();
         plan.workers.iter().position(|worker| worker.path == planned)
@@ -33,7 +33,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
     pending.stable_sort_by_key(position);
 
     let name = format!("+after_stop-{group}");
-    let directory = means.os.tree_group(&name);
+    let directory = context.os.tree_group(&name);
     let has_gate = plan.failover.as_ref().is_some_and(|failover| failover.gate);
 
     for mut hooks in pending.into_iter().rev() {
@@ -42,16 +42,18 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
         while let Some(hook) = hooks.commands.first() {
             let attempt = async {
                 let worker = worker.ok_or("not run: the service is no longer in the tree file")?;
-                let gate = confine(means, directory.as_ref().filter(|_| has_gate))?;
+                let gate =
+                    if has_gate { confine(context, directory.as_ref())? } else { Presence::NONE };
                 let (mut program, additions) =
                     hooks.late_program(&format!("{name}/hook"), worker, hook);
                 program.working_directory = directory_after_stop(hook, worker);
                 let unmounted = unmounted_by(hook, worker);
-                let _closed = means.dispatcher.record().close_logs_below(&unmounted).await;
+                let _closed = context.dispatcher.record().close_logs_below(&unmounted).await;
 
                 let timeout = deadline.since(clock::now());
                 let ended =
-                    command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
+                    command::run_program(&context.os, program, additions, Vec::new(), timeout)
+                        .await;
                 if let Err(error) = gate.dismiss() {
                     tracing::info!(%group, %error, "cannot remove a hook's rules from the nftables gate");
                 }
@@ -69,7 +71,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
             if let Err(why) = result {
                 let failure = format!("{}: {why}", cleanup_label(hook));
                 let disks = disks_released_by(hook, worker.unwrap_or(&Default::default()));
-                failed_hooks::record_failure(&means.run, &hooks.path, index, &failure, disks);
+                failed_hooks::record_failure(&context.run, &hooks.path, index, &failure, disks);
 
                 let text = if unmount_target(hook).is_some() {
                     // The hooks of a disk could take the device away from under its file system.
@@ -78,7 +80,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 } else {
                     format!("the after_stop hook {} failed after the lease expired: {why}", hook[0])
                 };
-                let record = means.dispatcher.record();
+                let record = context.dispatcher.record();
                 record.note(
                     &hooks.path,
                     hooks.generation,
@@ -87,17 +89,17 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 );
                 record.flush_events();
             } else {
-                failed_hooks::record_success(&means.run, &hooks.path, index);
+                failed_hooks::record_success(&context.run, &hooks.path, index);
             }
 
             hooks.commands.remove(0);
-            hooks.save(&means.run);
+            hooks.save(&context.run);
         }
     }
 }
 
-fn confine(means: &RunnerContext, directory: Option<&TreeGroup>) -> Result<Presence, String> {
+fn confine(context: &RunnerContext, directory: Option<&TreeGroup>) -> Result<Presence, String> {
     let Some(directory) = directory else { return Ok(Presence::NONE) };
     directory.make().map_err(|error| format!("not run: cannot create its cgroup: {error}"))?;
-    means.network.confine(directory).map_err(|error| format!("not run: {error}"))
+    context.network.confine(directory).map_err(|error| format!("not run: {error}"))
 }

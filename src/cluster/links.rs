@@ -36,7 +36,9 @@ impl Links {
                     let what = if has_link { "has its link again" } else { "has no link" };
                     events.push((pair.0.clone(), format!("{device} {what} on this node")));
                 }
-                lost.extend((!has_link).then_some(pair));
+                if !has_link {
+                    lost.insert(pair);
+                }
             }
         }
         self.0 = lost;

@@ -4,11 +4,11 @@ use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::{HeartbeatStatus, Name, View};
 
 /// Returns what this node has observed of another node's heartbeats.
-pub(crate) fn sight(view: &View, node: &Name) -> HeartbeatStatus {
+pub(crate) fn heartbeat_status(view: &View, node: &Name) -> HeartbeatStatus {
     view.seen
         .iter()
         .find(|(name, _)| name == node)
-        .map_or(HeartbeatStatus::Absent, |(_, sight)| *sight)
+        .map_or(HeartbeatStatus::Absent, |(_, status)| *status)
 }
 
 /// Returns the node that a group is assigned to.

@@ -124,9 +124,9 @@ impl Memory {
             dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-memory.json")));
         let copy = run.join("cluster-memory.json");
 
-        let contents: Option<Contents> = match file.as_ref().filter(|_| !has_lease) {
-            Some(file) => durable.read(&Data::ClusterMemory, file),
-            None => durable.read_copy(&Data::ClusterMemory, &copy),
+        let contents: Option<Contents> = match &file {
+            Some(file) if !has_lease => durable.read(&Data::ClusterMemory, file),
+            _ => durable.read_copy(&Data::ClusterMemory, &copy),
         };
         let prefix = etcd.as_ref().map(|etcd| etcd.prefix().first().to_owned()).unwrap_or_default();
         let contents = contents
@@ -215,7 +215,11 @@ impl Memory {
     /// became of the orders.
     pub(super) fn update(&mut self, register: &Register) -> Option<Aftermath> {
         // The engine has no cluster state while it distrusts etcd.
-        let etcd = self.etcd.as_ref().filter(|_| register.revision > 0)?;
+        if register.revision == 0 {
+            return None;
+        }
+
+        let etcd = self.etcd.as_ref()?;
         let prefix = etcd.prefix();
         let offset = etcd.revision_offset();
         // The store learns of a confirmation before the engine does.
@@ -330,33 +334,23 @@ impl Memory {
 /// it ends by itself.
 fn orders(prefix: &Prefix, register: &Register, saved: BTreeMap<String, String>) -> Vec<Order> {
     let of_state = register.entries.iter().filter_map(|(key, (_, value))| {
-        let (key, value, description) = match (key, value) {
+        let description = match (key, value) {
             (
                 Key::Owner(group),
                 Value::Owner(Owner { node: None, why: why @ Why::Stopped(_), .. }),
-            ) => (
-                key.clone(),
-                value.clone(),
-                format!("the stop of {group} ({})", messages::why(why)),
-            ),
-            (Key::Move(group), Value::Move(request)) if request.is_stop() => (
-                key.clone(),
-                value.clone(),
-                format!("the stop of {group} by {}", messages::person(&request.order)),
-            ),
-            (Key::Drained(node), Value::Order(order)) => (
-                key.clone(),
-                value.clone(),
-                format!("the drain of {node} by {}", messages::person(order)),
-            ),
-            (Key::Maintenance, Value::Order(order)) => (
-                key.clone(),
-                value.clone(),
-                format!("maintenance mode by {}", messages::person(order)),
-            ),
+            ) => format!("the stop of {group} ({})", messages::why(why)),
+            (Key::Move(group), Value::Move(request)) if request.is_stop() => {
+                format!("the stop of {group} by {}", messages::person(&request.order))
+            }
+            (Key::Drained(node), Value::Order(order)) => {
+                format!("the drain of {node} by {}", messages::person(order))
+            }
+            (Key::Maintenance, Value::Order(order)) => {
+                format!("maintenance mode by {}", messages::person(order))
+            }
             _ => return None,
         };
-        Some(Order { key: prefix.key(&key), value: codec::value(&value), description })
+        Some(Order { key: prefix.key(key), value: codec::value(value), description })
     });
 
     let of_saved = saved.into_iter().filter_map(|(key, value)| {

@@ -26,17 +26,17 @@ pub fn why(why: &Why) -> String {
             format!("its node was dead: no heartbeat for {}{fenced}", format_millis(*silent))
         }
         Why::Rejoined => "its node rejoined the cluster".to_owned(),
-        Why::GaveUp(words) => with_detail("it gave up", words),
+        Why::GaveUp(detail) => with_detail("it gave up", detail),
         Why::Late => "it was not ready in time".to_owned(),
         Why::NoLink(device) => format!("{device} lost its link on its previous node"),
         Why::Moved(order) => format!("moved by {}", person(order)),
         Why::Drained(order) => format!("its node is being drained by {}", person(order)),
         Why::Left => "its node was shut down cleanly".to_owned(),
         Why::Failback => "failback to a preferred node".to_owned(),
-        Why::Rollback(words) => with_detail("its move has failed", words),
+        Why::Rollback(detail) => with_detail("its move has failed", detail),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
-        Why::Stopped(words) => super::compat::stop_clause(words),
-        Why::Broken(words) => with_detail("no node is able to run it", words),
+        Why::Stopped(detail) => super::compat::stop_clause(detail),
+        Why::Broken(detail) => with_detail("no node is able to run it", detail),
     }
 }
 
@@ -193,8 +193,8 @@ fn names(names: &[Name]) -> String {
     names.iter().map(|name| &**name).collect::<Vec<_>>().join(", ")
 }
 
-fn with_detail(text: &str, words: &str) -> String {
-    if words.is_empty() { text.to_owned() } else { format!("{text}: {words}") }
+fn with_detail(text: &str, detail: &str) -> String {
+    if detail.is_empty() { text.to_owned() } else { format!("{text}: {detail}") }
 }
 
 fn format_millis(milliseconds: u64) -> String {

@@ -34,7 +34,8 @@
 //! * [`fence_checks`]: periodic checks that the fence agents work.
 //! * [`memory`]: what this node has seen in etcd, from which it notices a restore.
 //! * [`survival`]: whether each group would survive the loss of its host.
-//! * [`problems`]: what is wrong in the cluster, which [`reporter`] passes on to the list of problems.
+//! * [`problems`]: what is wrong in the cluster, which [`reporter`] passes on to the list of
+//!   problems.
 
 pub(crate) mod audit;
 mod changes;
@@ -169,7 +170,7 @@ pub struct Prepared {
     plans: Vec<Plan>,
     network: Network,
     groups: Groups,
-    news: UnboundedReceiver<GroupUpdate>,
+    group_updates: UnboundedReceiver<GroupUpdate>,
 }
 
 /// Takes over from an earlier daemon. Groups whose lease is still valid keep running, and all
@@ -220,8 +221,8 @@ pub async fn prepare(
 
     let term = saved.as_ref().map(|saved| saved.term).unwrap_or_default();
     let network = open_network(run, &lease, term, &directories, &held)?;
-    let (news_sender, news) = unbounded_channel();
-    let groups = Groups::new(node, news_sender, going_on);
+    let (update_sender, group_updates) = unbounded_channel();
+    let groups = Groups::new(node, update_sender, going_on);
     groups.keep_hooks_in(run);
 
     let node = node.clone();
@@ -244,7 +245,7 @@ pub async fn prepare(
         plans,
         network,
         groups,
-        news,
+        group_updates,
     })
 }
 
@@ -340,7 +341,7 @@ impl Prepared {
             starts: task.starts(),
             is_cut_off: task.is_cut_off.clone(),
             store: members,
-            inspector: task.inspector.clone(),
+            inspector: task.inspector(),
             agent_checks: agent_checks.clone(),
         };
         spawn(conditions::publish(handle.clone(), observed));

@@ -161,8 +161,7 @@ impl Network {
             .is_none_or(|group| group.term.is_none() || group.matches(failover))
     }
 
-    /// Takes over a group that an earlier daemon left running. `shown` says whether its addresses
-    /// are up.
+    /// Takes over a group that an earlier daemon left running.
     pub(super) fn adopt_group(
         &self,
         name: &Name,
@@ -220,19 +219,15 @@ impl Network {
         }
         let old =
             std::mem::replace(&mut group.presence, self.presence(&group.directory, failover)?);
-        let watch = |new: &Address| {
-            let known = old.addresses().iter().position(|old| old == new);
-            known.map_or_else(
-                || AddressState { is_new: true, ..AddressState::default() },
-                |at| group.address_states[at].clone(),
-            )
+        let state = |new: &Address| match old.addresses().iter().position(|old| old == new) {
+            Some(at) => group.address_states[at].clone(),
+            None => AddressState { is_new: true, ..AddressState::default() },
         };
-        group.address_states = addresses.iter().map(watch).collect();
+        group.address_states = addresses.iter().map(state).collect();
         group.bound = None;
-        old.addresses()
-            .iter()
-            .filter(|old| !addresses.contains(old))
-            .try_for_each(address::remove)?;
+        for removed in old.addresses().iter().filter(|old| !addresses.contains(old)) {
+            address::remove(removed)?;
+        }
         old.dismiss_except(&group.presence)
     }
 
@@ -249,27 +244,34 @@ impl Network {
         let mut survey = None;
         let mut events = Vec::new();
         for (name, group) in groups {
-            let Some(term) = group.term.filter(|_| !self.lease_left().is_zero()) else { continue };
+            let Some(term) = group.term else { continue };
+            if self.lease_left().is_zero() {
+                continue;
+            }
 
             let mut renewals = group.presence.hidden();
             let mut announce = false;
             let addresses = group.presence.addresses().iter().zip(&mut group.address_states);
-            for (address, watch) in addresses.filter(|_| group.addresses_up) {
-                match self.restore_one(address, watch, &mut survey) {
-                    Ok((renewal, was_missing)) => {
-                        renewals.push(renewal);
-                        announce |= was_missing;
-                        watch.problem = None;
-                        if !std::mem::take(&mut watch.is_new) && was_missing {
-                            events.push((
-                                name.clone(),
-                                format!("{address} was missing and has been restored"),
-                            ));
+            if group.addresses_up {
+                for (address, state) in addresses {
+                    match self.restore_one(address, state, &mut survey) {
+                        Ok((renewal, was_missing)) => {
+                            renewals.push(renewal);
+                            announce |= was_missing;
+                            state.problem = None;
+                            if was_missing && !state.is_new {
+                                events.push((
+                                    name.clone(),
+                                    format!("{address} was missing and has been restored"),
+                                ));
+                            }
+                            state.is_new = false;
                         }
-                    }
-                    Err(problem) if watch.problem.as_ref() == Some(&problem) => {}
-                    Err(problem) => {
-                        events.push((name.clone(), watch.problem.insert(problem).clone()))
+                        Err(problem) if state.problem.as_ref() == Some(&problem) => {}
+                        Err(problem) => {
+                            events.push((name.clone(), problem.clone()));
+                            state.problem = Some(problem);
+                        }
                     }
                 }
             }
@@ -292,20 +294,23 @@ impl Network {
     fn restore_one(
         &self,
         address: &Address,
-        watch: &mut AddressState,
+        state: &mut AddressState,
         survey: &mut Option<AddressSnapshot>,
     ) -> Result<(Renewal, bool), String> {
         let text = |error: NetError| error.to_string();
-        let mut taken = survey.take().map_or_else(AddressSnapshot::take, Ok).map_err(text)?;
+        let mut taken = match survey.take() {
+            Some(snapshot) => snapshot,
+            None => AddressSnapshot::take().map_err(text)?,
+        };
         let condition = taken.state_of(address).map_err(text)?;
 
         let now = clock::boottime();
         if condition.has_host_address {
-            watch.host_address_seen = Some(now);
+            state.host_address_seen = Some(now);
         }
         let waits = address.ip.is_ipv4()
             && !condition.has_host_address
-            && watch.host_address_seen.is_some_and(|seen| now < seen + HOST_ADDRESS_TIMEOUT);
+            && state.host_address_seen.is_some_and(|seen| now < seen + HOST_ADDRESS_TIMEOUT);
 
         let was_missing = condition.renewal.is_none();
         match condition.renewal {
@@ -356,7 +361,9 @@ impl Network {
         let mut groups = self.lock();
         let Some(group) = groups.get_mut(name) else { return };
         let renewals = group.presence.hidden();
-        if let Some(Err(error)) = group.term.map(|term| self.0.lease.bind(name, term, &renewals)) {
+        if let Some(term) = group.term
+            && let Err(error) = self.0.lease.bind(name, term, &renewals)
+        {
             tracing::warn!(group = %name, %error, "cannot tell the keeper to stop renewing the group's virtual IP addresses");
         }
         group.bound = Some(renewals);
@@ -406,7 +413,10 @@ impl Network {
             &live.iter().map(|group| &group.presence).collect::<Vec<_>>(),
             self.lease_left(),
         )?;
-        expired.iter().try_for_each(|group| group.presence.admit())
+        for group in expired {
+            group.presence.admit()?;
+        }
+        Ok(())
     }
 
     fn presence(&self, directory: &TreeGroup, failover: &Failover) -> Result<Presence, NetError> {

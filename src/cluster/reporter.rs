@@ -60,8 +60,8 @@ impl ProblemReporter {
     /// Sends an alert if the event calls for one. Does not block.
     pub fn tell(&self, fact: &Fact) {
         let event = self.update(|problems| problems.read(fact));
-        if let Some((monitor, event)) = self.0.monitor.get().zip(event) {
-            monitor.announce(event);
+        if let Some(event) = event {
+            self.announce(event);
         }
     }
 
@@ -69,8 +69,8 @@ impl ProblemReporter {
     pub(super) fn announce_release(&self, fact: &Fact, change: &ReleaseChange) {
         let failover = self.update(|problems| problems.read(fact));
         let alert = change.alert(failover, &self.0.problems.locked().0.sources);
-        if let Some((monitor, event)) = self.0.monitor.get().zip(alert) {
-            monitor.announce(event);
+        if let Some(alert) = alert {
+            self.announce(alert);
         }
     }
 
@@ -114,7 +114,9 @@ impl ProblemReporter {
         let result = change(problems);
 
         let survey = problems.survey();
-        if let Some(monitor) = self.0.monitor.get().filter(|_| survey != *reported) {
+        if let Some(monitor) = self.0.monitor.get()
+            && survey != *reported
+        {
             reported.clone_from(&survey);
             monitor.report_cluster(survey);
         }

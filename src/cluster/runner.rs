@@ -134,15 +134,15 @@ impl GroupRunner {
         running: Option<Epoch>,
     ) -> (impl Future<Output = ()> + Send + use<>, UnboundedSender<RunnerMessage>) {
         context.unfinished.locked().insert(group.clone());
-        let (tell, messages) = unbounded_channel();
-        let life = GroupRunner {
+        let (sender, messages) = unbounded_channel();
+        let runner = GroupRunner {
             group: group.clone(),
             context,
             messages,
             pending_start: None,
             link_watcher: None,
         };
-        (life.run(running), tell)
+        (runner.run(running), sender)
     }
 
     async fn run(mut self, running: Option<Epoch>) {
@@ -206,9 +206,9 @@ impl GroupRunner {
                 self.context.dispatcher.durable().synced(Data::ClusterMemory),
             )
             .await;
-        }
-        if !is_restart && !self.load_saved().await? {
-            return Ok(None);
+            if !self.load_saved().await? {
+                return Ok(None);
+            }
         }
 
         let file = token::place(&self.context.run, &self.group);
@@ -366,8 +366,8 @@ impl GroupRunner {
                     dependents = None;
                     self.context.dispatcher.deactivate(&self.group, tree.activated, true);
                 }
-                RunnerMessage::Tree(news) if news.epoch != tree.activated => {}
-                RunnerMessage::Tree(news) => match news.what {
+                RunnerMessage::Tree(update) if update.epoch != tree.activated => {}
+                RunnerMessage::Tree(update) => match update.what {
                     GroupEvent::Ready if tree.step == Step::Starting => {
                         match self.context.network.add_addresses(&self.group) {
                             Ok(()) => {
@@ -420,18 +420,18 @@ impl GroupRunner {
     /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may
     /// be left.
     async fn run_late_hooks(&mut self) {
-        let means = self.context.clone();
+        let context = self.context.clone();
         let group = self.group.clone();
         let hooks = async {
-            let _busy = means.late_hooks_lock.read().await;
-            super::late_hooks::run(&means, &group).await;
+            let _busy = context.late_hooks_lock.read().await;
+            super::late_hooks::run(&context, &group).await;
         };
         tokio::pin!(hooks);
         loop {
             tokio::select! {
                 biased;
                 () = &mut hooks => break,
-                Some(word) = self.messages.recv() => match word {
+                Some(message) = self.messages.recv() => match message {
                     RunnerMessage::Start { epoch, term } => self.pending_start = Some((epoch, term)),
                     RunnerMessage::Stop { epoch } if self.pending_start.is_some_and(|(next, _)| next == epoch) => {
                         self.pending_start = None;

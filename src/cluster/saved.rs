@@ -130,8 +130,9 @@ impl SavedFile {
     /// Returns the term of this host's last keeper since boot. That keeper's processes are killed
     /// before anything starts.
     pub(super) fn last_term_since_boot(&self) -> Term {
-        let words = self.load().filter(|words| !words.boot.is_empty() && words.boot == boot());
-        words.map(|words| Term(words.term)).unwrap_or_default()
+        let contents =
+            self.load().filter(|contents| !contents.boot.is_empty() && contents.boot == boot());
+        contents.map(|contents| Term(contents.term)).unwrap_or_default()
     }
 
     fn load(&self) -> Option<SavedJson> {
@@ -146,7 +147,7 @@ impl SavedFile {
         saved: Option<Saved>,
         timing: Timing,
     ) {
-        let words = saved.map(|saved| SavedJson {
+        let contents = saved.map(|saved| SavedJson {
             keeper: process_identity(keeper),
             boot: boot(),
             term: saved.term.0,
@@ -157,10 +158,10 @@ impl SavedFile {
             failsafe: self.failsafe.clone(),
         });
 
-        if words != self.written {
-            let json = words.as_ref().and_then(|words| serde_json::to_vec(words).ok());
+        if contents != self.written {
+            let json = contents.as_ref().and_then(|contents| serde_json::to_vec(contents).ok());
             durable.copy(Data::ClusterState, self.path.clone(), json.map(Into::into));
-            self.written = words;
+            self.written = contents;
         }
     }
 }
@@ -175,7 +176,7 @@ fn encode_held(held: Held) -> HeldGroupJson {
     }
 }
 
-fn decode_held(words: HeldGroupJson) -> Held {
+fn decode_held(contents: HeldGroupJson) -> Held {
     let why =
         |text: String| match Prefix::of("x").read(b"/woodward/x/group/x/owner", text.as_bytes()) {
             Ok((_, Value::Owner(owner))) => owner.why,
@@ -183,10 +184,10 @@ fn decode_held(words: HeldGroupJson) -> Held {
             _ => Why::Left,
         };
     Held {
-        group: words.group.into(),
-        epoch: Epoch(words.epoch),
-        up: words.up,
-        stopping: words.stopping.map(why),
+        group: contents.group.into(),
+        epoch: Epoch(contents.epoch),
+        up: contents.up,
+        stopping: contents.stopping.map(why),
     }
 }
 

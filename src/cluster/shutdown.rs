@@ -54,10 +54,10 @@ impl EndedTermFile {
         let file =
             dispatcher.durable_directory().map(|it| it.join(format!("{node}.ended-lease.json")));
 
-        let stored = file
-            .as_ref()
-            .filter(|_| !has_lease)
-            .and_then(|file| durable.read(&Data::EndedLease, file));
+        let stored = match &file {
+            Some(file) if !has_lease => durable.read(&Data::EndedLease, file),
+            _ => None,
+        };
         EndedTermFile {
             durable,
             file,
@@ -66,9 +66,12 @@ impl EndedTermFile {
     }
 
     pub(super) fn set(&mut self, ended: Option<(Term, u64)>) {
-        if std::mem::replace(&mut self.ended, ended) != ended
-            && let Some(file) = &self.file
-        {
+        if self.ended == ended {
+            return;
+        }
+
+        self.ended = ended;
+        if let Some(file) = &self.file {
             let contents = ended.map(|(Term(term), since)| Contents { term, since });
             let json: Option<Arc<[u8]>> =
                 contents.map(|it| serde_json::to_vec(&it).unwrap_or_default().into());

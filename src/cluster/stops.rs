@@ -37,9 +37,9 @@ impl StopsFile {
     }
 
     fn load(durable: Durable, file: Option<PathBuf>, copy: PathBuf, has_lease: bool) -> StopsFile {
-        let epochs: Option<BTreeMap<String, u64>> = match file.as_ref().filter(|_| !has_lease) {
-            Some(file) => durable.read(&Data::ClusterStops, file),
-            None => durable.read_copy(&Data::ClusterStops, &copy),
+        let epochs: Option<BTreeMap<String, u64>> = match &file {
+            Some(file) if !has_lease => durable.read(&Data::ClusterStops, file),
+            _ => durable.read_copy(&Data::ClusterStops, &copy),
         };
         let stops = epochs
             .iter()

@@ -138,22 +138,22 @@ impl Auditor<'_> {
         let mut unproved = self.missing_logs();
         unproved.extend(self.stray_starts());
         let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
-        for life in &lives {
+        for run in &lives {
             // It is enough to compare with each node's last run. Its earlier runs ended before that
             // one began, or have been reported already.
             let before: Vec<&EpochRun> = last.values().copied().collect();
             let latest = before.iter().map(|earlier| earlier.epoch).max();
             for earlier in before {
-                match self.check_sequence(earlier, life) {
+                match self.check_sequence(earlier, run) {
                     Sequencing::Proved(by, gap) if Some(earlier.epoch) == latest => {
-                        proofs.push(Proof { epoch: life.epoch, by, gap });
+                        proofs.push(Proof { epoch: run.epoch, by, gap });
                     }
                     Sequencing::Proved(..) => {}
                     Sequencing::Overlap(text) => overlaps.push(text),
                     Sequencing::Unproved(text) => unproved.push(text),
                 }
             }
-            last.insert(life.record, life);
+            last.insert(run.record, run);
         }
         Audit { group: self.group.to_owned(), lives, proofs, overlaps, unproved }
     }
@@ -185,9 +185,8 @@ impl Auditor<'_> {
 
         for (n, fact) in record.facts.iter().enumerate() {
             let own = fact.path == self.group;
-            let open = lives
-                .last_mut()
-                .filter(|life| life.until.is_none() && life.at_the_latest.is_none());
+            let open =
+                lives.last_mut().filter(|run| run.until.is_none() && run.at_the_latest.is_none());
             match (fact.event_kind(), open) {
                 (EventKind::GroupStarting, _) if own => {
                     let Some(epoch) = fact.epoch() else { continue };
@@ -207,32 +206,31 @@ impl Auditor<'_> {
                 (EventKind::GroupDown, _) if own => {
                     let epoch = fact.epoch();
                     let ended =
-                        |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
-                    if let Some(life) = lives.iter_mut().rfind(ended) {
-                        life.until = Some(fact.at);
-                        life.lines.1 = Some(n);
-                        life.how = fact.text.clone();
+                        |run: &&mut EpochRun| Some(run.epoch) == epoch && run.until.is_none();
+                    if let Some(run) = lives.iter_mut().rfind(ended) {
+                        run.until = Some(fact.at);
+                        run.lines.1 = Some(n);
+                        run.how = fact.text.clone();
                     }
                 }
-                (EventKind::TermOver, Some(life)) if own => {
-                    life.until = Some(fact.at);
-                    life.lines.1 = Some(n);
-                    life.how = fact.text.clone();
+                (EventKind::TermOver, Some(run)) if own => {
+                    run.until = Some(fact.at);
+                    run.lines.1 = Some(n);
+                    run.how = fact.text.clone();
                 }
                 // A node kills all its groups before it rejoins.
-                (EventKind::ClusterJoined, Some(life)) => {
-                    life.at_the_latest = Some(fact.at);
-                    life.lines.1 = Some(n);
-                    life.how = "has no recorded stop, but its node rejoined later".to_owned();
+                (EventKind::ClusterJoined, Some(run)) => {
+                    run.at_the_latest = Some(fact.at);
+                    run.lines.1 = Some(n);
+                    run.how = "has no recorded stop, but its node rejoined later".to_owned();
                 }
                 (EventKind::DaemonStarted, open) => {
                     let now = fact.boot().map(str::to_owned);
-                    if let Some(life) =
-                        open.filter(|_| boot.is_some() && now.is_some() && boot != now)
-                    {
-                        life.at_the_latest = Some(fact.at);
-                        life.lines.1 = Some(n);
-                        life.how = "has no recorded stop, but its node rebooted later".to_owned();
+                    let has_rebooted = boot.is_some() && now.is_some() && boot != now;
+                    if has_rebooted && let Some(run) = open {
+                        run.at_the_latest = Some(fact.at);
+                        run.lines.1 = Some(n);
+                        run.how = "has no recorded stop, but its node rebooted later".to_owned();
                     }
                     boot = now.or(boot);
                 }
@@ -268,7 +266,9 @@ impl Auditor<'_> {
                 )),
             };
         }
-        if let (Some(until), true) = (a.until, self.was_handed_over(a, b)) {
+        if let Some(until) = a.until
+            && self.was_handed_over(a, b)
+        {
             return Sequencing::Proved("cause", gap(until));
         }
 
@@ -334,11 +334,9 @@ impl Auditor<'_> {
         let mut found = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
             let lives = self.runs_in_log(n);
-            let Some(first) = lives.first().map(|life| life.lines.0) else { continue };
+            let Some(first) = lives.first().map(|run| run.lines.0) else { continue };
             let within = |n: usize| {
-                lives
-                    .iter()
-                    .any(|life| life.lines.0 <= n && life.lines.1.is_none_or(|end| n <= end))
+                lives.iter().any(|run| run.lines.0 <= n && run.lines.1.is_none_or(|end| n <= end))
             };
             let stray = record.facts.iter().enumerate().skip(first).find(|(n, fact)| {
                 fact.has_kind(EventKind::Started) && fact.path.starts_with(&below) && !within(*n)
@@ -383,7 +381,8 @@ impl Clocks {
                         .filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at)))
                         .collect_map()
                 };
-                let (of_a, of_b) = (given(of_a), given(of_b));
+                let of_a = given(of_a);
+                let of_b = given(of_b);
                 let mut ahead: Vec<i64> = of_a
                     .iter()
                     .filter_map(|(key, at)| of_b.get(key).map(|other| *other as i64 - *at as i64))
@@ -410,8 +409,8 @@ impl Clocks {
     /// Returns whether a clock was set back during run `a` or at the start of run `b`. If so, the
     /// clocks prove nothing.
     fn was_set_back(&self, a: &EpochRun, b: &EpochRun) -> bool {
-        let within = |life: &EpochRun, from: usize, until: usize| {
-            self.backward_steps[life.record].iter().any(|n| (from..=until).contains(n))
+        let within = |run: &EpochRun, from: usize, until: usize| {
+            self.backward_steps[run.record].iter().any(|n| (from..=until).contains(n))
         };
         within(a, a.lines.0, a.lines.1.unwrap_or(usize::MAX)) || within(b, b.lines.0, b.lines.0 + 1)
     }

@@ -66,11 +66,17 @@ fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
     // battery-backed clock, or another log begins there.
     let mut back = None;
     for fact in source {
-        let before = part.last().filter(|last| last.at > fact.at);
-        let numbers = before.is_some_and(|last| last.seq > fact.seq) && !fact.begins_run();
-        back = before.map(|_| part.len()).or(back);
-        let again = tracker.is_repeat(&fact);
-        if again || back.is_some() && (numbers || tracker.is_out_of_order(&fact)) {
+        let mut has_lower_number = false;
+        if let Some(last) = part.last()
+            && last.at > fact.at
+        {
+            back = Some(part.len());
+            has_lower_number = last.seq > fact.seq && !fact.begins_run();
+        }
+
+        let begins_another_log = tracker.is_repeat(&fact)
+            || back.is_some() && (has_lower_number || tracker.is_out_of_order(&fact));
+        if begins_another_log {
             let rest = part.split_off(back.take().unwrap_or(part.len()));
             parts.push(std::mem::replace(&mut part, rest));
             tracker = SegmentTracker::default();

@@ -89,7 +89,8 @@ impl Port {
         loop {
             match UdpSocket::bind(self.address).await {
                 Ok(socket) => return self.socket.get_or_init(|| socket),
-                Err(error) if !std::mem::replace(&mut is_reported, true) => {
+                Err(error) if !is_reported => {
+                    is_reported = true;
                     let text = format!(
                         "cannot listen on the `failsafe_address` {}: {error}",
                         self.address
@@ -116,7 +117,8 @@ impl Port {
             if let Some(message) = self.key.decode(&buffer[..size]) {
                 // Sending fails only if the task has exited.
                 let _ = messages.send(message).await;
-            } else if !std::mem::replace(&mut has_warned, true) {
+            } else if !has_warned {
+                has_warned = true;
                 tracing::warn!(%from, "a failsafe message was not authentic; all nodes need the same key");
             }
         }

@@ -86,8 +86,11 @@ impl Key {
     /// Returns the message in a datagram, or `None` if it is not authentic. Nothing is parsed
     /// before that is known.
     pub(super) fn decode(&self, datagram: &[u8]) -> Option<Message> {
-        let (tag, body) =
-            datagram.split_at_checked(TAG_SIZE).filter(|_| datagram.len() <= MAX_SIZE)?;
+        if datagram.len() > MAX_SIZE {
+            return None;
+        }
+
+        let (tag, body) = datagram.split_at_checked(TAG_SIZE)?;
         self.mac(body).verify_slice(tag).ok()?;
         let json: MessageJson = serde_json::from_slice(body).ok()?;
         let mut message = Message::default();

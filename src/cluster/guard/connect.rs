@@ -124,11 +124,14 @@ fn connection_lost(e: io::Error) -> Failure {
 /// Forwards data in both directions until one connection breaks or both have closed.
 fn forward_both_ways(client: &TcpStream, proxy: &TcpStream) {
     let one = |from: &TcpStream, to: &TcpStream| match forward(from, to) {
-        Ok(()) => _ = to.shutdown(Shutdown::Write),
+        Ok(()) => {
+            let _ = to.shutdown(Shutdown::Write);
+        }
         Err(_) => {
             // Reset both connections, so that the remaining peer does not mistake this for a clean
             // end of the data.
-            [client, proxy].into_iter().for_each(reset_when_closed);
+            reset_when_closed(client);
+            reset_when_closed(proxy);
             // Wake the thread for the other direction, which reads from `to` and writes to `from`.
             let _ = to.shutdown(Shutdown::Read);
             let _ = from.shutdown(Shutdown::Write);

@@ -85,10 +85,10 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
 
     let (loss_sender, losses) = channel();
     let every = args.every;
-    let mut looking = lock.clone();
+    let mut watched = lock.clone();
     // The file is watched on another thread. A hung file server is not a reason to kill the
     // command, and must not block this loop.
-    std::thread::spawn(move || looking.watch(every, &loss_sender));
+    std::thread::spawn(move || watched.watch(every, &loss_sender));
 
     loop {
         dead_man_timer.renew().map_err(cannot)?;
@@ -113,18 +113,26 @@ struct LockContents {
 impl fmt::Display for LockContents {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "{HEADER}\ngroup {}\nepoch {}\n", self.group, self.epoch)?;
-        self.node.as_ref().map_or(Ok(()), |node| writeln!(f, "node {node}"))
+        if let Some(node) = &self.node {
+            writeln!(f, "node {node}")?;
+        }
+        Ok(())
     }
 }
 
 impl LockContents {
     fn parse(text: &str) -> Option<LockContents> {
         let mut lines = text.lines();
-        (lines.next()? == HEADER && text.ends_with('\n')).then_some(())?;
+        if lines.next()? != HEADER || !text.ends_with('\n') {
+            return None;
+        }
         let group = lines.next()?.strip_prefix("group ")?.to_owned();
         let epoch = lines.next()?.strip_prefix("epoch ")?.parse().ok()?;
-        let node = lines.next().map(|line| line.strip_prefix("node ").map(str::to_owned));
-        Some(LockContents { group, epoch, node: node.map_or(Some(None), |node| node.map(Some))? })
+        let node = match lines.next() {
+            Some(line) => Some(line.strip_prefix("node ")?.to_owned()),
+            None => None,
+        };
+        Some(LockContents { group, epoch, node })
     }
 
     /// Describes who holds the lock, for error messages.
@@ -146,7 +154,7 @@ enum LockError {
 impl fmt::Display for LockError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            LockError::Lost(words) => f.write_str(words),
+            LockError::Lost(text) => f.write_str(text),
             LockError::Io(e) => e.fmt(f),
         }
     }
@@ -231,13 +239,13 @@ impl Lock {
     /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file
     /// does not count as lost, because the command cannot write to that storage either.
     fn watch(&mut self, every: Duration, lost: &Sender<LockError>) {
-        let mut silent = false;
+        let mut is_unreadable = false;
         loop {
             std::thread::park_timeout(every);
 
             // If the running group has received a newer token, the lock follows it.
             self.record.epoch = super::token().unwrap_or(self.record.epoch).max(self.record.epoch);
-            let looked = match self.needs_write() {
+            let result = match self.needs_write() {
                 Ok(true) => {
                     print_stderr(format_args!(
                         "{} contained a fencing token older than {}; writing the current token to it",
@@ -250,11 +258,11 @@ impl Lock {
                 Err(why) => Err(why),
             };
 
-            match looked {
-                Ok(()) => silent = false,
-                Err(LockError::Io(e)) if silent => drop(e),
+            match result {
+                Ok(()) => is_unreadable = false,
+                Err(LockError::Io(_)) if is_unreadable => {}
                 Err(LockError::Io(e)) => {
-                    silent = true;
+                    is_unreadable = true;
                     print_stderr(format_args!("{} cannot be read: {e}", self.file.display()));
                 }
                 Err(why) => {

@@ -30,12 +30,14 @@ impl Preamble {
     /// Parses a line without its newline.
     pub fn parse(line: &[u8]) -> Option<Preamble> {
         let line = std::str::from_utf8(line).ok()?;
-        let mut words = line.strip_suffix('\r').unwrap_or(line).split(' ');
-        let (mark, group, epoch) = (words.next()?, words.next()?, words.next()?);
+        let mut fields = line.strip_suffix('\r').unwrap_or(line).split(' ');
+        let (mark, group, epoch) = (fields.next()?, fields.next()?, fields.next()?);
         // Only plain digits are accepted, not forms such as `+5`.
         let digits = epoch.bytes().all(|b| b.is_ascii_digit());
-        let whole = mark == PROTOCOL && is_name(group) && digits && words.next().is_none();
-        whole.then_some(())?;
+        let is_valid = mark == PROTOCOL && is_name(group) && digits && fields.next().is_none();
+        if !is_valid {
+            return None;
+        }
         Some(Preamble { group: group.to_owned(), epoch: epoch.parse().ok()? })
     }
 }
@@ -55,7 +57,7 @@ pub(super) fn format_response(refused: Option<&str>) -> String {
 pub(super) fn parse_response(line: &str) -> Result<(), String> {
     match line.strip_prefix(PROTOCOL).map(str::trim) {
         Some("ok") => Ok(()),
-        Some(words) => Err(words.strip_prefix("refused: ").unwrap_or(words).to_owned()),
+        Some(text) => Err(text.strip_prefix("refused: ").unwrap_or(text).to_owned()),
         None => Err(format!("it is not a `woodward guard proxy`: it sent {line:?}")),
     }
 }

@@ -79,7 +79,9 @@ async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode,
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
         match listener.accept().await {
-            Ok((client, from)) => _ = spawn(handle_connection(client, from, Arc::clone(&shared))),
+            Ok((client, from)) => {
+                spawn(handle_connection(client, from, Arc::clone(&shared)));
+            }
             // The process is out of file descriptors until a connection closes.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
@@ -91,10 +93,10 @@ type Shared = Arc<(String, Mutex<TokenStore>)>;
 async fn handle_connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
     let (to, newest) = &*shared;
     match open_session(&mut client, to, newest).await {
-        Ok(Some(mut let_in)) => {
+        Ok(Some(mut session)) => {
             keep_alive(&client);
-            keep_alive(&let_in.resource);
-            let_in.forward(&mut client).await;
+            keep_alive(&session.resource);
+            session.forward(&mut client).await;
         }
         // A client that sent nothing was probably checking whether the port is open.
         Ok(None) | Err(Refusal::Gone) => {}
@@ -161,19 +163,19 @@ async fn open_session(
         let resource = TcpStream::connect(to).await;
         let resource =
             resource.map_err(|e| Refusal::Rejected(format!("cannot reach {to}: {e}")))?;
-        let mut let_in = Session { resource, epoch, newest: receiver };
+        let mut session = Session { resource, epoch, newest: receiver };
         // A newer epoch may have arrived while connecting.
-        if let_in.is_outdated() {
+        if session.is_outdated() {
             return Err(Refusal::Rejected(outdated_message(
                 epoch,
                 &group,
-                *let_in.newest.borrow(),
+                *session.newest.borrow(),
             )));
         }
         client.write_all(format_response(None).as_bytes()).await?;
-        let (_, mut resource) = let_in.resource.split();
-        write_if_current(&rest, &mut resource, epoch, &let_in.newest).await?;
-        Ok(Some(let_in))
+        let (_, mut resource) = session.resource.split();
+        write_if_current(&rest, &mut resource, epoch, &session.newest).await?;
+        Ok(Some(session))
     };
     timeout(TIMEOUT, connected).await.map_err(|_| Refusal::TimedOut)?
 }

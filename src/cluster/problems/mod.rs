@@ -22,7 +22,7 @@ use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, HeartbeatSta
 use super::messages;
 use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
-use crate::cluster::lookup::sight;
+use crate::cluster::lookup::heartbeat_status;
 use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::runtime::recovery::applied::Source;
 pub(super) use release::ReleaseChange;
@@ -112,7 +112,7 @@ fn is_alive(view: &View, node: &Name) -> bool {
     if *node == view.me {
         view.term.is_some()
     } else {
-        matches!(sight(view, node), HeartbeatStatus::Fresh { .. })
+        matches!(heartbeat_status(view, node), HeartbeatStatus::Fresh { .. })
     }
 }
 
@@ -127,7 +127,7 @@ fn is_elsewhere(view: &View, group: &Name) -> bool {
 /// Returns whether an operator has drained a node or shut it down, or has never started it.
 fn is_out_of_service(view: &View, node: &Name) -> bool {
     view.register.drained(node).is_some()
-        || *node != view.me && sight(view, node) == HeartbeatStatus::Absent
+        || *node != view.me && heartbeat_status(view, node) == HeartbeatStatus::Absent
 }
 
 impl ClusterProblems {
@@ -154,7 +154,7 @@ impl ClusterProblems {
                 self.barred = Some(texts::barred(&self.me, fact));
             }
             Fact::Fenced { node, result: Err(why) } => {
-                drop(self.unfenced.insert(node.clone(), why.clone()))
+                self.unfenced.insert(node.clone(), why.clone());
             }
             Fact::Fenced { node, .. } | Fact::NodeBack { node } => {
                 self.unfenced.remove(node);
@@ -183,8 +183,8 @@ impl ClusterProblems {
                 self.broken.remove(group);
                 // Both the deciding node and the new owner log a move, and the new owner announces
                 // it.
-                let is_news = from.as_ref() != Some(to) || matches!(why, Why::GaveUp(_));
-                if *to == self.me && is_news && is_failover(why) {
+                let is_change = from.as_ref() != Some(to) || matches!(why, Why::GaveUp(_));
+                if *to == self.me && is_change && is_failover(why) {
                     return Some(texts::failover(group, from.as_deref(), to, why));
                 }
             }
@@ -306,7 +306,9 @@ impl ClusterProblems {
             }
             survey.faults.push(finding);
         }
-        survey.faults.extend(self.barred.clone().map(|finding| after(CERTAIN, finding)));
+        if let Some(finding) = &self.barred {
+            survey.faults.push(after(CERTAIN, finding.clone()));
+        }
 
         // A new daemon has to fail at fencing again before it knows, and meanwhile a group stays
         // down.
@@ -332,7 +334,9 @@ impl ClusterProblems {
 
     fn survey_group(&self, view: &View, group: &Group, survey: &mut Survey) {
         let name = &group.name;
-        survey.elsewhere.extend(is_elsewhere(view, name).then(|| name.to_string()));
+        if is_elsewhere(view, name) {
+            survey.elsewhere.push(name.to_string());
+        }
 
         let condition = match self.standing(view, group) {
             GroupHealth::NoFault(condition) => condition,
@@ -356,7 +360,7 @@ impl ClusterProblems {
         );
 
         let is_here = owner_of(view, name) == Some(&self.me);
-        if let Some(Status::Unavailable(why)) = self.failsafe_status(name).filter(|_| is_here) {
+        if is_here && let Some(Status::Unavailable(why)) = self.failsafe_status(name) {
             let mut standbys = group.nodes.iter().filter(|node| **node != self.me);
             if view.term.is_none()
                 || standbys.any(|node| is_out_of_service(view, node) && !is_alive(view, node))
@@ -441,23 +445,23 @@ impl ClusterProblems {
             }
 
             // The view gives an owner whose failsafe messages arrive the time of the view itself.
-            let is_in_contact = node
-                .is_some_and(|node| sight(view, node) == HeartbeatStatus::Fresh { at: view.now });
+            let is_in_contact = node.is_some_and(|node| {
+                heartbeat_status(view, node) == HeartbeatStatus::Fresh { at: view.now }
+            });
             let hears_owner =
                 !is_here && (is_in_contact || self.failsafe_status(name) == Some(&Status::Ready));
             if hears_owner || self.barred.is_some() {
                 return GroupHealth::NoFault(Condition::Unknown);
             }
             let was_killed = is_here && self.has_had_lease;
-            let wait = match () {
-                () if self.may_run_elsewhere(name) || self.is_announced_by_owner(view, name) => {
-                    ISOLATION
-                }
-                () if was_killed && self.is_cut_off() && self.etcd.contact.is_down => CERTAIN,
+            let wait = if self.may_run_elsewhere(name) || self.is_announced_by_owner(view, name) {
+                ISOLATION
+            } else if was_killed && self.is_cut_off() {
+                if self.etcd.contact.is_down { CERTAIN } else { REJOIN }
+            } else {
                 // A node that has etcd has given its lease up, and the takeover takes `wait` and
                 // the fencing.
-                () if was_killed && self.is_cut_off() => REJOIN,
-                () => GENERAL,
+                GENERAL
             };
             return down(texts::unseen(name, &self.me, was_killed), wait);
         }
@@ -506,7 +510,7 @@ fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> G
     let has_failed = |node: &Name| {
         let is_dead = *node != view.me
             && matches!(
-                sight(view, node),
+                heartbeat_status(view, node),
                 HeartbeatStatus::Silent { .. } | HeartbeatStatus::Fenced
             );
         view.register.avoid(name, node).is_some()
@@ -520,17 +524,19 @@ fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> G
         return GroupHealth::NoFault(Condition::Stopped);
     }
 
-    let cause = owner
-        .map_or_else(|| "It has not been placed.".to_owned(), |owner| messages::why(&owner.why));
+    let cause = match owner {
+        Some(owner) => messages::why(&owner.why),
+        None => "It has not been placed.".to_owned(),
+    };
     let mut finding = texts::nowhere(name, owner.and_then(|owner| owner.from.as_deref()), cause);
-    if let Some((details, owner)) = finding.cluster.as_mut().zip(owner) {
+    if let Some(details) = &mut finding.cluster
+        && let Some(owner) = owner
+    {
         details.is_delegated =
             owner.by != view.me && is_alive(view, &owner.by) && group.nodes.contains(&owner.by);
     }
 
     let has_candidate = group.nodes.iter().any(|node| view.why_not(name, node).is_empty());
-    down(
-        finding,
-        if has_failure && !has_candidate && view.term.is_some() { CERTAIN } else { GENERAL },
-    )
+    let is_certain = has_failure && !has_candidate && view.term.is_some();
+    down(finding, if is_certain { CERTAIN } else { GENERAL })
 }

@@ -79,7 +79,9 @@ impl ReleaseChange {
         let ReleaseChange { group, from, to, why, .. } = self;
         let mut alert = failover.unwrap_or_else(|| texts::failover(group, Some(from), to, why));
         alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
-        if let Some(advice) = alert.advice.as_mut().filter(|_| self.needs_update) {
+        if self.needs_update
+            && let Some(advice) = &mut alert.advice
+        {
             let source = sources.iter().find(|source| source.id == **group);
             advice.text = format!(
                 "{} {}",
@@ -96,10 +98,12 @@ impl ReleaseChange {
 pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey: &mut Survey) {
     let name = &group.name;
     let key = key_of(&ProblemKind::NodeOutdated, name);
-    let Some(owner) = last_owner(&view.register, name).filter(|_| view.register.revision > 0)
-    else {
-        survey.conditions.insert(key, Condition::Unknown);
-        return;
+    let owner = match last_owner(&view.register, name) {
+        Some(owner) if view.register.revision > 0 => owner,
+        _ => {
+            survey.conditions.insert(key, Condition::Unknown);
+            return;
+        }
     };
 
     let compare = |node: &Name| view.register.compare_release(name, node, owner);
@@ -116,10 +120,10 @@ pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey
         .iter()
         .filter_map(|node| release_obstacle(&view.register, name, node, owner))
         .collect();
-    if obstacles
+    let is_deploying = obstacles
         .iter()
-        .any(|obstacle| matches!(obstacle, Obstacle::Deploying(node) if is_alive(view, node)))
-    {
+        .any(|obstacle| matches!(obstacle, Obstacle::Deploying(node) if is_alive(view, node)));
+    if is_deploying {
         return;
     }
 
@@ -153,8 +157,10 @@ fn update_command(source: Option<&Source>, is_current: bool, nodes: &str) -> Str
     let file = source.and_then(|source| source.file.file_name()?.to_str()).unwrap_or("FILE");
 
     let mut command = format!("woodward apply {}", quote(file));
-    for (name, value) in source.filter(|_| is_current).into_iter().flat_map(|source| &source.vars) {
-        command += &variable_option(name, value).unwrap_or_default();
+    if is_current && let Some(source) = source {
+        for (name, value) in &source.vars {
+            command += &variable_option(name, value).unwrap_or_default();
+        }
     }
 
     format!("{command} -H {nodes}")

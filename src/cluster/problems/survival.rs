@@ -92,8 +92,11 @@ pub(super) fn survey(evidence: Evidence<'_>) -> Survey {
             other => other,
         };
         let (.., groups) = causes.entry(subject).or_insert((obstacle, time, Vec::new()));
-        let new = group.filter(|group| !groups.contains(group));
-        groups.extend(new);
+        if let Some(group) = group
+            && !groups.contains(&group)
+        {
+            groups.push(group);
+        }
     }
 
     let mut survey = Survey::default();
@@ -155,7 +158,9 @@ fn faults_without_a_group(evidence: Evidence<'_>, nodes: &[&Name]) -> Vec<Obstac
 
     let down = evidence.members_down().into_iter().filter(|(_, absence)| absence.is_none());
     let down: Vec<String> = down.map(|(member, _)| member).collect();
-    found.extend((!down.is_empty()).then_some(Obstacle::MembersDown(down)));
+    if !down.is_empty() {
+        found.push(Obstacle::MembersDown(down));
+    }
 
     for group in &view.groups {
         let Some(owner) = node_of(view, &group.name) else { continue };

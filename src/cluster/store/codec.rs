@@ -357,18 +357,18 @@ impl From<&Member> for MemberJson {
 }
 
 impl From<MemberJson> for Member {
-    fn from(words: MemberJson) -> Self {
+    fn from(json: MemberJson) -> Self {
         Member {
-            term: Term(words.term),
-            fenced: name(words.fenced),
-            timing: Timing::millis(words.beat, words.hold, words.wait),
-            groups: words.groups.into_iter().map(Name::from).collect(),
-            apart: words.apart.into_iter().map(|(a, b)| (a.into(), b.into())).collect(),
-            versions: words.versions.into_iter().map(|(of, is)| (of.into(), is.into())).collect(),
-            lost_links: words.lost_links.map(|lost| {
+            term: Term(json.term),
+            fenced: name(json.fenced),
+            timing: Timing::millis(json.beat, json.hold, json.wait),
+            groups: json.groups.into_iter().map(Name::from).collect(),
+            apart: json.apart.into_iter().map(|(a, b)| (a.into(), b.into())).collect(),
+            versions: json.versions.into_iter().map(|(of, is)| (of.into(), is.into())).collect(),
+            lost_links: json.lost_links.map(|lost| {
                 lost.into_iter().map(|(group, device)| (group.into(), device.into())).collect()
             }),
-            since: words.since,
+            since: json.since,
         }
     }
 }
@@ -386,13 +386,13 @@ impl From<&Owner> for OwnerJson {
 }
 
 impl From<OwnerJson> for Owner {
-    fn from(words: OwnerJson) -> Self {
+    fn from(json: OwnerJson) -> Self {
         Owner {
-            node: name(words.node),
-            from: name(words.from),
-            why: words.why.into(),
-            by: words.by.into(),
-            since: words.since,
+            node: name(json.node),
+            from: name(json.from),
+            why: json.why.into(),
+            by: json.by.into(),
+            since: json.since,
         }
     }
 }
@@ -422,8 +422,8 @@ impl From<&Why> for WhyJson {
 }
 
 impl From<WhyJson> for Why {
-    fn from(words: WhyJson) -> Self {
-        match words {
+    fn from(json: WhyJson) -> Self {
+        match json {
             WhyJson::First => Why::First,
             WhyJson::Dead { silent, fenced } => Why::Dead { silent, fenced },
             WhyJson::Rejoined => Why::Rejoined,
@@ -460,18 +460,18 @@ impl From<&State> for StateJson {
 }
 
 impl From<StateJson> for State {
-    fn from(words: StateJson) -> Self {
+    fn from(json: StateJson) -> Self {
         State {
-            epoch: Epoch(words.epoch),
-            phase: match words.phase {
+            epoch: Epoch(json.epoch),
+            phase: match json.phase {
                 PhaseJson::Starting => Phase::Starting,
                 PhaseJson::Active => Phase::Active,
                 PhaseJson::Stopping => Phase::Stopping,
                 PhaseJson::Stopped => Phase::Stopped,
             },
-            start_took: words.start_took,
-            stop_took: words.stop_took,
-            since: words.since,
+            start_took: json.start_took,
+            stop_took: json.stop_took,
+            since: json.since,
         }
     }
 }
@@ -487,12 +487,12 @@ impl From<&Probe> for ProbeJson {
 }
 
 impl From<ProbeJson> for Probe {
-    fn from(words: ProbeJson) -> Self {
-        let result = words.answer.map(|answer| match answer {
+    fn from(json: ProbeJson) -> Self {
+        let result = json.answer.map(|answer| match answer {
             ProbeResultJson::Able => Ok(()),
             ProbeResultJson::Unable(why) => Err(why),
         });
-        Probe { node: words.node.into(), epoch: Epoch(words.epoch), result }
+        Probe { node: json.node.into(), epoch: Epoch(json.epoch), result }
     }
 }
 
@@ -503,8 +503,8 @@ impl From<&MoveRequest> for MoveRequestJson {
 }
 
 impl From<MoveRequestJson> for MoveRequest {
-    fn from(words: MoveRequestJson) -> Self {
-        MoveRequest { to: name(words.to), order: words.order.into() }
+    fn from(json: MoveRequestJson) -> Self {
+        MoveRequest { to: name(json.to), order: json.order.into() }
     }
 }
 
@@ -515,8 +515,8 @@ impl From<&Order> for RequesterJson {
 }
 
 impl From<RequesterJson> for Order {
-    fn from(words: RequesterJson) -> Self {
-        Order { by: words.by, text: words.text }
+    fn from(json: RequesterJson) -> Self {
+        Order { by: json.by, text: json.text }
     }
 }
 

@@ -40,7 +40,7 @@ struct Watch {
     handle: u64,
     /// The last revision that was sent to this watch.
     delivered: u64,
-    news: UnboundedSender<Watched>,
+    sender: UnboundedSender<Watched>,
 }
 
 impl Default for Memory {
@@ -99,11 +99,11 @@ impl Memory {
 impl Shared {
     fn commit(&mut self, transaction: Transaction) -> Answer {
         let revision_of = |key: &Key| self.entries.get(key).map_or(0, |(revision, _)| *revision);
-        if !transaction
+        let is_met = transaction
             .conditions
             .iter()
-            .all(|Condition::At(key, revision)| revision_of(key) == *revision)
-        {
+            .all(|Condition::At(key, revision)| revision_of(key) == *revision);
+        if !is_met {
             return Answer::Refused;
         }
         let revision = self.revision + 1;
@@ -137,17 +137,17 @@ impl Shared {
                 return true;
             }
             if watch.delivered + 1 < *compacted {
-                let _ = watch.news.send(Watched::Lost);
+                let _ = watch.sender.send(Watched::Lost);
                 return false;
             }
             for (revision, changes) in history.range(watch.delivered + 1..) {
-                let news = Watched::Changed { revision: *revision, changes: changes.clone() };
-                if watch.news.send(news).is_err() {
+                let changed = Watched::Changed { revision: *revision, changes: changes.clone() };
+                if watch.sender.send(changed).is_err() {
                     return false;
                 }
                 watch.delivered = *revision;
             }
-            !watch.news.is_closed()
+            !watch.sender.is_closed()
         });
     }
 }
@@ -174,9 +174,9 @@ impl Store for Memory {
     }
 
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched> {
-        let (news, receiver) = unbounded_channel();
+        let (sender, receiver) = unbounded_channel();
         let mut shared = self.lock();
-        shared.watches.push(Watch { handle: self.handle, delivered: after, news });
+        shared.watches.push(Watch { handle: self.handle, delivered: after, sender });
         shared.notify_watches();
         receiver
     }

@@ -63,10 +63,14 @@ impl Need {
             }
             Need::File(path) => look("file", path),
             Need::Directory(path) => look("directory", path),
-            Need::User(name) => (!matches!(accounts::user(name), Ok(Some(_))))
-                .then(|| format!("the user {name} is missing")),
-            Need::Group(name) => (!matches!(accounts::group(name), Ok(Some(_))))
-                .then(|| format!("the group {name} is missing")),
+            Need::User(name) => match accounts::user(name) {
+                Ok(Some(_)) => None,
+                _ => Some(format!("the user {name} is missing")),
+            },
+            Need::Group(name) => match accounts::group(name) {
+                Ok(Some(_)) => None,
+                _ => Some(format!("the group {name} is missing")),
+            },
         }
     }
 
@@ -117,10 +121,12 @@ pub(super) struct Lacks {
 
 impl<'a> Needs<'a> {
     fn report(&mut self, clause: Option<String>) {
-        let new = clause.filter(|clause| {
-            self.lacks.needs.len() < MAX_NAMED && !self.lacks.needs.contains(clause)
-        });
-        self.lacks.needs.extend(new);
+        if let Some(clause) = clause
+            && self.lacks.needs.len() < MAX_NAMED
+            && !self.lacks.needs.contains(&clause)
+        {
+            self.lacks.needs.push(clause);
+        }
     }
 
     fn report_on_mount(&mut self, clause: Option<String>) {
@@ -335,7 +341,10 @@ fn guarded_by(command: &[String]) -> Option<&[String]> {
     let [program, verb, arguments @ ..] = command else { return None };
     let is_guard = Path::new(program).ends_with("woodward") && verb == "guard";
 
-    arguments.splitn(2, |argument| argument == "--").nth(1).filter(|_| is_guard)
+    if !is_guard {
+        return None;
+    }
+    arguments.splitn(2, |argument| argument == "--").nth(1)
 }
 
 /// Returns the script that a command gives to a well-known interpreter.

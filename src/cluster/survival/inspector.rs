@@ -88,14 +88,16 @@ impl Inspector {
                 let results = self.0.results.locked();
                 (results.plan_number, results.groups.clone(), results.foreign_mounts.clone())
             };
-            let (dispatcher, os, view) = (dispatcher.clone(), os.clone(), view.load_full());
+            let dispatcher = dispatcher.clone();
+            let os = os.clone();
+            let view = view.load_full();
             let checked = spawn_blocking(move || {
                 let groups = check_groups(&dispatcher, &os, &view, &before, &foreign, &mut sockets);
                 (groups, sockets)
             });
 
-            let groups;
-            (groups, sockets) = checked.await.unwrap_or_default();
+            let (groups, known_sockets) = checked.await.unwrap_or_default();
+            sockets = known_sockets;
             let interval = if groups.values().any(|it| it.storage.is_some()) {
                 MOUNT_INTERVAL
             } else {
@@ -176,7 +178,10 @@ impl Inspector {
         let fence_fault = |check: &FenceCheck| {
             let of_node: Vec<FenceCheck> =
                 checks.iter().filter(|other| other.node == check.node).cloned().collect();
-            let fault = check.fault.as_ref().filter(|_| !can_fence(&of_node))?;
+            let fault = check.fault.as_ref()?;
+            if can_fence(&of_node) {
+                return None;
+            }
             Some((Name::from(check.node.as_str()), format!("{}: {fault}", check.agent)))
         };
 
@@ -211,8 +216,8 @@ fn check_groups(
         let owner = last_owner(&view.register, name);
 
         // A group that is down has unmounted its disks, so what it has used still applies.
-        let usage = match os.tree_group(name).filter(|_| is_active_here(view, name)) {
-            Some(cgroup) => {
+        let usage = match os.tree_group(name) {
+            Some(cgroup) if is_active_here(view, name) => {
                 let usage = Usage::of(
                     &plan.workers,
                     &host,
@@ -222,9 +227,8 @@ fn check_groups(
                 (usage != Usage::default())
                     .then(|| serde_json::to_string(&usage).unwrap_or_default())
             }
-            None => {
-                before.get(name).filter(|_| owner == Some(&view.me)).and_then(|it| it.usage.clone())
-            }
+            _ if owner == Some(&view.me) => before.get(name).and_then(|it| it.usage.clone()),
+            _ => None,
         };
 
         let other = owner.filter(|owner| **owner != view.me);

@@ -31,7 +31,7 @@ use woodward_engine::cluster::{
 };
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
-use crate::cluster::lookup::{is_in_phase, node_of, sight};
+use crate::cluster::lookup::{heartbeat_status, is_in_phase, node_of};
 use crate::record::format::rfc3339;
 use crate::util::sort::CollectMap;
 use obstacle::Obstacle;
@@ -180,7 +180,8 @@ pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<
         return Some(Obstacle::JobLacks { node: node.clone(), group: group.clone(), what });
     };
     let starts_empty = published.starts_empty(group);
-    let (node, group) = (node.clone(), group.clone());
+    let node = node.clone();
+    let group = group.clone();
 
     Some(if starts_empty {
         Obstacle::NoData { node, group, what }
@@ -285,11 +286,9 @@ impl Evidence<'_> {
         let mut of_standbys: Vec<Obstacle> = match standby {
             Some(standby) => {
                 let dead = std::slice::from_ref(host);
-                [
-                    self.takeover_obstacles(&group.name, standby, dead),
-                    self.standby_risks(group, host, standby),
-                ]
-                .concat()
+                let mut obstacles = self.takeover_obstacles(&group.name, standby, dead);
+                obstacles.extend(self.standby_risks(group, host, standby));
+                obstacles
             }
             None if others().next().is_none() => vec![Obstacle::Alone],
             None if !found.is_empty() => others().filter_map(|node| self.absence(node)).collect(),
@@ -340,13 +339,14 @@ impl Evidence<'_> {
 
         let needs_fencing =
             self.view.groups.iter().any(|it| it.name == *group && it.fencing == Fencing::Required);
-        for victim in dead.iter().filter(|_| needs_fencing) {
-            let fault = published.fence_fault(victim).map(str::to_owned);
-            found.extend(fault.map(|why| Obstacle::CannotFence {
-                node: node(),
-                victim: victim.clone(),
-                why,
-            }));
+        for victim in dead {
+            if needs_fencing && let Some(why) = published.fence_fault(victim) {
+                found.push(Obstacle::CannotFence {
+                    node: node(),
+                    victim: victim.clone(),
+                    why: why.to_owned(),
+                });
+            }
         }
 
         let is_checked = |node: &Name| {
@@ -374,11 +374,10 @@ impl Evidence<'_> {
         let register = &self.view.register;
         let mut found = Vec::from_iter(release_obstacle(register, &group.name, standby, host));
 
-        let patience = register.member(standby).map(|member| member.timing.beat * 4);
-        if let (HeartbeatStatus::Fresh { at }, Some(patience)) =
-            (sight(self.view, standby), patience)
+        if let Some(member) = register.member(standby)
+            && let HeartbeatStatus::Fresh { at } = heartbeat_status(self.view, standby)
             && *standby != self.view.me
-            && self.view.now.since(at) > patience
+            && self.view.now.since(at) > member.timing.beat * 4
         {
             found.push(Obstacle::Overdue(standby.clone()));
         }
@@ -401,7 +400,7 @@ impl Evidence<'_> {
         // A node that is leaving announces that it has no trees.
         let is_leaving = register.member(node).is_none_or(|member| member.groups.is_empty());
 
-        match sight(self.view, node) {
+        match heartbeat_status(self.view, node) {
             _ if register.drained(node).is_some() => Some(Obstacle::Drained(node.clone())),
             _ if is_leaving => Some(Obstacle::Left(node.clone())),
             _ if self.is_alive(node) => None,
@@ -418,7 +417,7 @@ impl Evidence<'_> {
         if *node == self.view.me {
             self.view.term.is_some()
         } else {
-            matches!(sight(self.view, node), HeartbeatStatus::Fresh { .. })
+            matches!(heartbeat_status(self.view, node), HeartbeatStatus::Fresh { .. })
         }
     }
 

@@ -80,7 +80,9 @@ impl SelfCheck {
             checks.extend(check.hung.as_deref().map(|point| Check::Hung { group, point }));
             checks.extend(check.storage.as_deref().map(|what| Check::Storage { group, what }));
             checks.extend(check.jobs.as_deref().map(|what| Check::JobsLack { group, what }));
-            checks.extend(check.starts_empty.then_some(Check::StartsEmpty { group }));
+            if check.starts_empty {
+                checks.push(Check::StartsEmpty { group });
+            }
             checks.push(Check::Basis { group, digest: &check.basis });
         }
         checks.extend(self.fence_faults.iter().map(|(node, why)| Check::FenceFault { node, why }));

@@ -132,17 +132,20 @@ impl Usage {
         let mut usage = Usage::default();
         for worker in workers {
             for directory in worker.awaited_directories() {
-                let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
-                let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else {
+                let Some(mount) = host.own_mount(directory) else { continue };
+                if hang::stat(directory).is_err() || usage.directories.len() >= MAX_ENTRIES {
                     continue;
-                };
+                }
                 usage.directories.insert(directory.display().to_string(), mount.is_writable());
-                usage.users.extend(
-                    worker.identity.user.as_ref().and_then(|it| Some((it.clone(), uid(it)?))),
-                );
+                if let Some(user) = &worker.identity.user
+                    && let Some(id) = uid(user)
+                {
+                    usage.users.insert(user.clone(), id);
+                }
             }
 
-            if let Some(address) = address_of(worker).filter(|_| usage.ports.len() < MAX_ENTRIES)
+            if let Some(address) = address_of(worker)
+                && usage.ports.len() < MAX_ENTRIES
                 && sockets.listens_on(address, cgroup, host)
             {
                 usage.ports.insert(worker.path.clone(), address.port());
@@ -200,15 +203,18 @@ impl Usage {
             return Some(format!("the file system of {name} is read-only"));
         }
 
+        let clause = self.check_user(worker)?;
         // A local disk may well belong to a user with another ID.
-        self.check_user(worker)
-            .filter(|_| is_written && worker.identity.user.as_deref().and_then(uid) != Some(owner))
+        let is_affected =
+            is_written && worker.identity.user.as_deref().and_then(uid) != Some(owner);
+        is_affected.then_some(clause)
     }
 
     /// Returns a clause if the user of a service with data on a mount has another ID on this host.
     pub(super) fn check_user(&self, worker: &WorkerPlan) -> Option<String> {
         let user = worker.identity.user.as_ref()?;
-        let (there, here) = (*self.users.get(user)?, uid(user)?);
+        let there = *self.users.get(user)?;
+        let here = uid(user)?;
 
         (there != here)
             .then(|| format!("the user {user} has the ID {here}, but {there} on the active node"))
@@ -224,7 +230,8 @@ impl Usage {
             });
         }
 
-        let (port, address) = (*self.ports.get(&worker.path)?, address_of(worker)?);
+        let port = *self.ports.get(&worker.path)?;
+        let address = address_of(worker)?;
         let is_the_service = self.network == host.network && port == address.port();
         let is_taken = !is_the_service && !host.listeners.in_the_way_of(address).is_empty();
 

@@ -8,7 +8,7 @@ use woodward_engine::ReqId;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Effect, Epoch, Event, Fact, Name, Request};
 
-use super::{Requester, Task, explains_silence};
+use super::{Task, explains_silence};
 use crate::cluster::runner::RunnerMessage;
 use crate::cluster::store::StoreError;
 use crate::cluster::{deferral, failovers, fence, fence_agents};
@@ -31,7 +31,7 @@ impl Task {
                 self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
             Effect::Raise { id, beyond } => {
-                self.memory.carry_orders_over();
+                self.files.memory.carry_orders_over();
                 let answer = self.store.raise(beyond);
                 self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
@@ -53,33 +53,24 @@ impl Task {
                 self.network.expire();
             }
             Effect::Start { group, epoch, term } => {
-                self.send_to_runner(&group, RunnerMessage::Start { epoch, term })
+                self.runners.send(&group, RunnerMessage::Start { epoch, term })
             }
             Effect::Keep { group, epoch } => {
-                self.send_to_runner(&group, RunnerMessage::Keep { epoch })
+                self.runners.send(&group, RunnerMessage::Keep { epoch })
             }
             Effect::Stop { group, epoch } => {
-                self.send_to_runner(&group, RunnerMessage::Stop { epoch })
+                self.runners.send(&group, RunnerMessage::Stop { epoch })
             }
             Effect::Probe { group } => self.probe(group),
             Effect::Prepare { group, epoch } => self.run_before_move(group, epoch),
             Effect::Fence { node, groups } => self.fence(node, &groups),
-            Effect::Reply { id, result } => match self.requesters.remove(&id) {
-                Some(Requester::Leave(answer)) if result.is_ok() => {
-                    self.requesters.insert(id, Requester::Leave(answer));
-                }
-                // The caller may have gone away.
-                Some(Requester::Client(answer) | Requester::Leave(answer)) => {
-                    drop(answer.send(result))
-                }
-                Some(Requester::Internal) | None => {}
-            },
+            Effect::Reply { id, result } => self.requests.reply(id, result),
             Effect::Left => self.has_left = true,
             Effect::Fact(fact) => {
                 // The engine has discarded its copy, and other writers may make etcd's revision
                 // catch up.
                 if matches!(fact, Fact::StoreOlder { .. }) {
-                    self.memory.remind(&mut self.cluster);
+                    self.files.memory.remind(&mut self.cluster);
                 }
 
                 self.follow_start(&fact);
@@ -155,13 +146,13 @@ impl Task {
         let of_groups = failovers(&plans).filter(|failover| groups.contains(&failover.group.name));
         let agents = fence_agents(of_groups);
         let os = self.os.clone();
-        let heard = self.event_sender.clone();
+        let events = self.event_sender.clone();
         let record = self.record.clone();
         self.jobs.spawn(boxed(async move {
             let cut = fence::power_off(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
             // Sending fails only if the task has exited.
-            let _ = heard.send(Event::Fenced { node: node.clone(), result });
+            let _ = events.send(Event::Fenced { node: node.clone(), result });
             // Other nodes can take over while the node is switched on again.
             let again = cut.unwrap_or_default();
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
@@ -174,10 +165,10 @@ impl Task {
 
     /// Runs `outcome` in the background and feeds its result to the loop as an input event.
     fn spawn_event(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
-        let heard = self.event_sender.clone();
+        let events = self.event_sender.clone();
         self.jobs.spawn(boxed(async move {
             // Sending fails only if the task has exited.
-            let _ = heard.send(outcome.await);
+            let _ = events.send(outcome.await);
         }));
     }
 
@@ -193,20 +184,24 @@ impl Task {
     /// The engine repeats its request until it has a snapshot, so this does not start a second read
     /// while one is in progress.
     fn read_cluster_state(&mut self) {
-        self.watch.close();
-        if std::mem::replace(&mut self.read_in_progress, true) {
+        self.reads.watch.close();
+        if self.reads.is_in_progress {
             return;
         }
+        self.reads.is_in_progress = true;
 
         let store = self.store.clone();
-        let read = self.snapshot_sender.clone();
+        let snapshots = self.reads.snapshot_sender.clone();
         let record = self.record.clone();
         let mut refused = None;
         self.jobs.spawn(boxed(async move {
             loop {
                 match store.read().await {
-                    // Sending fails only if the task has exited.
-                    Ok(snapshot) => return drop(read.send(snapshot)),
+                    Ok(snapshot) => {
+                        // Sending fails only if the task has exited.
+                        let _ = snapshots.send(snapshot);
+                        return;
+                    }
                     Err(error @ StoreError::Refused { .. }) => {
                         let why = error.to_string();
                         if refused.as_ref() != Some(&why) {

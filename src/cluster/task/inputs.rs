@@ -1,13 +1,13 @@
 //! Turns the messages of etcd, the keeper, the dispatcher and clients into the engine's input
 //! events.
 
-use woodward_engine::ReqId;
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Config, Event, Fencing, Key, Name, Request};
 
-use super::{Requester, Task};
+use super::Task;
+use super::parts::Requester;
 use crate::cluster::handle::RequestMessage;
-use crate::cluster::runner::{GroupRunner, RunnerMessage};
+use crate::cluster::runner::RunnerMessage;
 use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
@@ -17,7 +17,6 @@ use crate::plan::mounts::uses_undeclared_disk;
 use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
-use crate::util::task::boxed;
 
 impl Task {
     /// Handles the result of a job or a runner.
@@ -27,10 +26,8 @@ impl Task {
         {
             let plans = self.dispatcher.plan_headers();
             let plan = plans.iter().find(|plan| *plan.tree.id == **group);
-            let is_leaving =
-                self.requesters.values().any(|requester| matches!(requester, Requester::Leave(_)));
             let failover = plan.and_then(|plan| plan.failover.as_ref());
-            if is_leaving
+            if self.requests.is_leaving()
                 && failover.is_some_and(|failover| failover.group.fencing != Fencing::None)
             {
                 let text = "warning: its cleanup has failed, so the node that takes over will power off this host";
@@ -55,13 +52,13 @@ impl Task {
             !exists && !uses_undeclared_disk(&plan.workers)
         };
         let failure =
-            failed_hooks::failure(&self.runner_context.run, group, is_obsolete).map(|why| {
+            failed_hooks::failure(&self.runners.context.run, group, is_obsolete).map(|why| {
                 let plans = self.dispatcher.plan_headers();
                 let plan = plans.iter().find(|plan| *plan.tree.id == **group);
                 crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
             });
 
-        let is_pending = self.runner_context.unfinished.locked().contains(group);
+        let is_pending = self.runners.context.unfinished.locked().contains(group);
         self.cluster.set_cleanup(group, is_pending, failure.clone());
         failure
     }
@@ -73,7 +70,7 @@ impl Task {
     }
 
     pub(super) fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
-        self.read_in_progress = false;
+        self.reads.is_in_progress = false;
         self.handle_watch(Event::Read { revision, entries });
     }
 
@@ -85,7 +82,12 @@ impl Task {
             }
             _ => true,
         };
-        let is_heartbeat = matches!(&event, Event::Changed { changes, .. } if changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))));
+        let is_heartbeat = match &event {
+            Event::Changed { changes, .. } => {
+                changes.iter().all(|(key, _)| matches!(key, Key::Beat(_)))
+            }
+            _ => false,
+        };
         let changes_owner = match &event {
             Event::Changed { changes, .. } => {
                 changes.iter().any(|(key, _)| matches!(key, Key::Owner(_)))
@@ -94,19 +96,21 @@ impl Task {
         };
         self.handle_event(event);
         if changes_owner {
-            self.disks_outdated.notify_one();
+            self.checks.disks_outdated.notify_one();
         }
         if changes_state {
             self.note_troubled_groups();
         }
         if !is_heartbeat {
-            self.inspector.check_again();
+            self.checks.inspector.check_again();
         }
 
         // The engine may have asked for another read at once, and the watch then starts from that
         // one.
-        if let Some(revision) = read_at.filter(|_| !self.read_in_progress) {
-            self.watch.continue_from(revision, &mut self.cluster);
+        if let Some(revision) = read_at
+            && !self.reads.is_in_progress
+        {
+            self.reads.watch.continue_from(revision, &mut self.cluster);
         }
     }
 
@@ -163,40 +167,34 @@ impl Task {
     fn handle_lease_end(&mut self) {
         self.network.expire();
         self.read_cleanups();
-        for life in self.runners.values() {
-            // A runner exits only together with this task.
-            let _ = life.send(RunnerMessage::LeaseEnded);
-        }
+        self.runners.notify_lease_ended();
     }
 
-    pub(super) fn handle_tree_news(&mut self, news: GroupUpdate) {
-        match news.what {
+    pub(super) fn handle_group_update(&mut self, update: GroupUpdate) {
+        match update.what {
             GroupEvent::Wanted { by } => {
-                tracing::info!(group = %news.group, by = %by.by, "wanted up");
-                self.submit_request(Request::Start { group: news.group }, Requester::Internal);
+                tracing::info!(group = %update.group, by = %by.by, "wanted up");
+                self.submit_request(Request::Start { group: update.group }, Requester::Internal);
             }
             GroupEvent::Replanned => {
-                self.inspector.note_new_plans();
-                for group in self.self_check.groups.values_mut() {
-                    group.lacks = None;
-                }
+                self.checks.note_new_plans();
                 let config = self.current_config();
                 self.add_runners(&config);
                 self.cluster.configure(clock::boottime(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
                 self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
                 self.check_links();
-                self.watch.review(&self.cluster);
+                self.reads.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);
-                self.disks_outdated.notify_one();
+                self.checks.disks_outdated.notify_one();
                 self.update_network();
             }
             _ => {
-                let group = news.group.clone();
-                if news.what == GroupEvent::Stuck {
+                let group = update.group.clone();
+                if update.what == GroupEvent::Stuck {
                     self.cluster.note_unkillable_process(&group, clock::boottime());
                 }
-                self.send_to_runner(&group, RunnerMessage::Tree(news));
+                self.runners.send(&group, RunnerMessage::Tree(update));
             }
         }
     }
@@ -204,18 +202,15 @@ impl Task {
     /// Launches a runner for each group that an apply has added.
     fn add_runners(&mut self, config: &Config) {
         for group in &config.groups {
-            if !self.runners.contains_key(&group.name) {
-                let (runner, sender) =
-                    GroupRunner::launch(&group.name, self.runner_context.clone(), None);
-                self.jobs.spawn(boxed(runner));
-                self.runners.insert(group.name.clone(), sender);
+            if !self.runners.has(&group.name) {
+                self.runners.launch(&group.name, None, &mut self.jobs);
             }
         }
     }
 
     pub(super) fn handle_request(&mut self, RequestMessage { request, answer }: RequestMessage) {
         panic_if_requested();
-        let asked = match request {
+        let requester = match request {
             Request::Leave => {
                 self.reporter.leave();
                 self.warn_of_stopped_groups();
@@ -223,7 +218,7 @@ impl Task {
             }
             _ => Requester::Client(answer),
         };
-        self.submit_request(request, asked);
+        self.submit_request(request, requester);
     }
 
     /// Records which groups stop because this node is leaving. A signal has no client that could be
@@ -240,17 +235,15 @@ impl Task {
         }
     }
 
-    fn submit_request(&mut self, request: Request, asked: Requester) {
+    fn submit_request(&mut self, request: Request, requester: Requester) {
         if let Request::Start { group } = &request
-            && let Some(epoch) =
-                self.cluster.unstored_stops().get(group).filter(|_| self.cluster.is_retained(group))
+            && let Some(epoch) = self.cluster.unstored_stops().get(group)
+            && self.cluster.is_retained(group)
         {
-            self.runner_context.restarts.locked().insert((group.clone(), *epoch));
+            self.runners.context.restarts.locked().insert((group.clone(), *epoch));
         }
 
-        self.last_request += 1;
-        let id = ReqId(self.last_request);
-        self.requesters.insert(id, asked);
+        let id = self.requests.add(requester);
         self.handle_event(Event::Request { id, request });
     }
 }

@@ -11,11 +11,12 @@
 //! delays a heartbeat. Timers have the lowest priority: all pending input is handled before a node
 //! is found to be silent.
 //!
-//! [`setup`] builds the loop, [`inputs`] translates what it receives, and [`effects`] performs step
-//! 3. [`trials`] has the services of a group judged after its start.
+//! [`setup`] builds the loop from its [`parts`], [`inputs`] translates what it receives, and
+//! [`effects`] performs step 3. [`trials`] has the services of a group judged after its start.
 
 mod effects;
 mod inputs;
+mod parts;
 mod restores;
 mod setup;
 mod trials;
@@ -29,33 +30,26 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Notify, RwLock, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinSet};
-use woodward_engine::ReqId;
 use woodward_engine::Time;
 use woodward_engine::cluster::{
     Cluster, Config, DiskReport, Effect, Event, Fact, HeartbeatStatus, Name, Term, Timing, View,
 };
 
+use self::parts::{Checks, Requests, Runners, StateReads, StoredFiles};
 use super::deaths::Deaths;
-use super::disk_uuids::Uuids;
 use super::failsafe::{Failsafe, Statuses};
 use super::fence_checks::AgentChecks;
 use super::handle::RequestMessage;
 use super::links::Links;
-use super::memory::Memory;
 use super::network::Network;
 use super::problems::ReleaseChange;
 use super::reporter::ProblemReporter;
-use super::runner::{RunnerContext, RunnerMessage};
-use super::saved::SavedFile;
-use super::shutdown::{EndedTermFile, stop_times};
-use super::state_watch::StateWatch;
-use super::stops::StopsFile;
+use super::shutdown::stop_times;
 use super::survival::inspector::Inspector;
-use super::survival::self_check::SelfCheck;
 use super::{config, deferral, disks, failovers, messages};
-use crate::cluster::store::{Snapshot, Store};
+use crate::cluster::store::Store;
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
 use crate::record::Record;
@@ -71,10 +65,13 @@ const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 /// The state of the event loop.
 pub(super) struct Task {
     cluster: Cluster,
+    /// The buffer for the effects of one turn.
     effects: Vec<Effect>,
     node: Name,
     /// The timing in effect, shared with [`Changes`](super::changes::Changes).
     timing: Arc<ArcSwap<Timing>>,
+
+    // Handles of the rest of the daemon.
     dispatcher: Handle,
     record: Record,
     store: Arc<dyn Store>,
@@ -82,63 +79,45 @@ pub(super) struct Task {
     os: Os,
     lease: Lease,
     network: Network,
+
+    // What this node stores, and publishes about itself.
+    /// The highest term that a keeper on this host has held since boot.
     after: Term,
+    /// A fingerprint of the settings that must be the same on all nodes.
     settings: Name,
-    keeper: i32,
-    saved: SavedFile,
-    stops: StopsFile,
-    memory: Memory,
-    ended_term: EndedTermFile,
+    files: StoredFiles,
     trials: trials::Trials,
     releases: Releases,
-    pub(super) inspector: Inspector,
-    /// What this node publishes about itself.
-    self_check: SelfCheck,
-    /// The UUIDs that were read from the disks.
-    uuids: Uuids,
-    /// Has the disks checked again, because a group has a new epoch or a new plan.
-    disks_outdated: Arc<Notify>,
+    checks: Checks,
     deaths: Deaths,
     pub(super) is_cut_off: Arc<AtomicBool>,
-    runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
-    runner_context: RunnerContext,
-    /// The groups whose last process and last hook have just ended.
-    finished: UnboundedReceiver<Name>,
-    /// Each runner holds a read lock while it runs late `after_stop` hooks.
-    late_hooks_lock: Arc<RwLock<()>>,
+
+    // Background work, and the sources of input events.
+    runners: Runners,
     /// All background work. A panic in a job is propagated to this task.
     jobs: JoinSet<()>,
     /// The channel for input events from jobs and runners.
     event_sender: UnboundedSender<Event>,
     event_receiver: UnboundedReceiver<Event>,
-    /// The channel for snapshots of the cluster state.
-    snapshot_sender: UnboundedSender<Snapshot>,
-    snapshot_receiver: UnboundedReceiver<Snapshot>,
-    /// Whether a read of the cluster state is in progress.
-    read_in_progress: bool,
-    watch: StateWatch,
+    reads: StateReads,
     links: Links,
     failsafe: Failsafe,
     lease_events: UnboundedReceiver<LeaseEvent>,
-    news: UnboundedReceiver<GroupUpdate>,
-    requesters: HashMap<ReqId, Requester>,
+    group_updates: UnboundedReceiver<GroupUpdate>,
+    requests: Requests,
     /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy
     /// services.
     handovers: HashMap<Name, oneshot::Sender<()>>,
-    last_request: u64,
+
     view: Arc<ArcSwap<View>>,
     has_left: bool,
 }
 
-/// The caller that waits for the response to a request.
-enum Requester {
-    Client(oneshot::Sender<Result<(), String>>),
-    /// The caller of `Request::Leave`, which gets its response only when this node has left.
-    Leave(oneshot::Sender<Result<(), String>>),
-    Internal,
-}
-
 impl Task {
+    pub(super) fn inspector(&self) -> Inspector {
+        self.checks.inspector.clone()
+    }
+
     pub(super) fn failsafe_statuses(&self) -> Statuses {
         self.failsafe.statuses.clone()
     }
@@ -146,18 +125,18 @@ impl Task {
     /// Runs the loop until this node has left the cluster.
     pub(super) async fn run(
         mut self,
-        mut asks: UnboundedReceiver<RequestMessage>,
+        mut requests: UnboundedReceiver<RequestMessage>,
         mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
         agent_checks: AgentChecks,
     ) {
         self.jobs.spawn(boxed(agent_checks.clone().run()));
-        let inspector = self.inspector.clone();
+        let inspector = self.checks.inspector.clone();
         self.jobs.spawn(boxed(inspector.clone().check_host(
             self.dispatcher.clone(),
             self.os.clone(),
             self.view.clone(),
         )));
-        self.jobs.spawn(boxed(self.inspector.clone().check_etcd()));
+        self.jobs.spawn(boxed(self.checks.inspector.clone().check_etcd()));
         let mut disk_reports = self.watch_disks();
         self.publish_releases();
         self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
@@ -168,26 +147,26 @@ impl Task {
         self.reporter.review(
             self.view.load_full(),
             Arc::default(),
-            self.inspector.etcd_state(true),
+            self.checks.inspector.etcd_state(true),
         );
         self.handle_event(Event::Tick);
 
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.has_left {
-            self.watch.read_if_needed(&mut self.cluster);
+            self.reads.watch.read_if_needed(&mut self.cluster);
             tokio::select! {
                 biased;
                 Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
                 Some(event) = self.event_receiver.recv() => self.handle_outcome(event),
-                Some(group) = self.finished.recv() => { self.read_cleanup(&group); }
-                Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
-                event = self.watch.next() => self.handle_watch(event),
-                Some(news) = self.news.recv() => self.handle_tree_news(news),
+                Some(group) = self.runners.finished.recv() => { self.read_cleanup(&group); }
+                Some(snapshot) = self.reads.snapshots.recv() => self.handle_snapshot(snapshot),
+                event = self.reads.watch.next() => self.handle_watch(event),
+                Some(update) = self.group_updates.recv() => self.handle_group_update(update),
                 Some(verdict) = self.trials.verdicts.recv() => self.handle_verdict(verdict),
                 Some(reports) = disk_reports.recv() => self.handle_disk_reports(reports),
-                Some(ask) = asks.recv() => self.handle_request(ask),
-                Some(client) = refreshes.recv() => self.watch.refresh_for(client),
+                Some(request) = requests.recv() => self.handle_request(request),
+                Some(client) = refreshes.recv() => self.reads.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
                 Some(message) = self.failsafe.messages.recv() => {
                     self.cluster.receive_failsafe(message);
@@ -195,33 +174,31 @@ impl Task {
                 }
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
                 () = inspector.changed() => {
-                    self.self_check = self.inspector.self_check(&agent_checks.latest_results());
+                    self.checks.collect_results(&agent_checks);
                     self.publish_releases();
                 }
-                _ = address_check.tick() => {
-                    self.record_network_events(self.network.restore());
-                    self.self_check = self.inspector.self_check(&agent_checks.latest_results());
-                    self.publish_releases();
-                    self.report_lasting_silences();
-                    self.read_cleanups();
-                    self.check_links();
-                    self.watch.review(&self.cluster);
-                    self.failsafe.publish(&self.cluster, &self.record);
-                    let etcd = self.inspector.etcd_state(self.cluster.is_cut_off());
-                    self.reporter.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
-                }
+                _ = address_check.tick() => self.run_periodic_checks(&agent_checks),
             }
         }
 
         // The daemon exits as soon as it has the response, which would kill hooks that are still
         // running.
-        let _idle = self.late_hooks_lock.write().await;
-        for (_, asked) in self.requesters.drain() {
-            if let Requester::Leave(answer) = asked {
-                // The caller may have gone away.
-                let _ = answer.send(Ok(()));
-            }
-        }
+        let _idle = self.runners.context.late_hooks_lock.write().await;
+        self.requests.confirm_leaving();
+    }
+
+    /// Checks what changes without an event, and publishes the results.
+    fn run_periodic_checks(&mut self, agent_checks: &AgentChecks) {
+        self.record_network_events(self.network.restore());
+        self.checks.collect_results(agent_checks);
+        self.publish_releases();
+        self.report_lasting_silences();
+        self.read_cleanups();
+        self.check_links();
+        self.reads.watch.review(&self.cluster);
+        self.failsafe.publish(&self.cluster, &self.record);
+        let etcd = self.checks.inspector.etcd_state(self.cluster.is_cut_off());
+        self.reporter.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
     }
 
     /// Starts the checks of the disks. Until their first result, any group with a cleanup may have
@@ -234,8 +211,9 @@ impl Task {
         }
 
         let (sender, reports) = unbounded_channel();
-        let outdated = self.disks_outdated.clone();
-        let (os, dispatcher) = (self.os.clone(), self.dispatcher.clone());
+        let outdated = self.checks.disks_outdated.clone();
+        let os = self.os.clone();
+        let dispatcher = self.dispatcher.clone();
         self.jobs.spawn(boxed(disks::watch(os, dispatcher, self.view.clone(), outdated, sender)));
         reports
     }
@@ -245,9 +223,9 @@ impl Task {
             self.cluster.report_mounts(&group, mounts);
             self.cluster.report_disk(&group, report);
         }
-        if self.uuids != reports.uuids {
-            self.inspector.set_foreign_mounts(reports.uuids.foreign.clone());
-            self.uuids = reports.uuids;
+        if self.checks.uuids != reports.uuids {
+            self.checks.inspector.set_foreign_mounts(reports.uuids.foreign.clone());
+            self.checks.uuids = reports.uuids;
             self.publish_releases();
         }
     }
@@ -257,25 +235,17 @@ impl Task {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
         let is_memorable = self.is_memorable(&event);
-        let stops = self.stops.get();
+        let stops = self.files.stops.get();
         self.cluster.handle(clock::boottime(), clock::wall(), event, &mut effects);
         for group in self.cluster.take_forgiven_cleanups() {
-            failed_hooks::forget(&self.runner_context.run, &group);
+            failed_hooks::forget(&self.runners.context.run, &group);
         }
         if is_memorable {
             self.memorize(&self.cluster.view().register);
         }
-        self.memory.follow_mounts(&self.cluster);
+        self.files.memory.follow_mounts(&self.cluster);
         self.propagate_timing();
-        self.saved.set_failsafe(self.cluster.saved_failsafe());
-        self.stops.set(self.cluster.unstored_stops());
-        self.ended_term.set(self.cluster.ended_term());
-        self.saved.write(
-            self.dispatcher.durable(),
-            self.keeper,
-            self.cluster.saved(),
-            self.cluster.timing(),
-        );
+        self.files.save(&self.cluster, &self.dispatcher);
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         for effect in effects.drain(..) {
             self.carry_out(effect);
@@ -291,7 +261,8 @@ impl Task {
         let view = Arc::new(self.cluster.informed_view());
         self.report_overridden_stops(&stops, &view.register);
         let stopped = deferral::stopped_groups(&view);
-        if stopped != deferral::stopped_groups(&self.view.swap(view)) {
+        let previous = self.view.swap(view);
+        if stopped != deferral::stopped_groups(&previous) {
             self.dispatcher.update_directory(directory::Update::GroupsStopped(stopped));
         }
     }
@@ -308,17 +279,16 @@ impl Task {
                 continue;
             };
             release.deployed =
-                self.memory.order_deploy(&group.name, release.deployed, &view.register);
+                self.files.memory.order_deploy(&group.name, release.deployed, &view.register);
             config.versions.push(release.entry(&group.name));
 
             if let Some(deployment) = Deployment::of(&self.dispatcher, &group.name) {
-                config
-                    .versions
-                    .extend(self.memory.track(&group.name, deployment, &view).entries(&group.name));
+                let track_record = self.files.memory.track(&group.name, deployment, &view);
+                config.versions.extend(track_record.entries(&group.name));
             }
         }
-        config.versions.extend(self.self_check.entries());
-        config.versions.extend(self.uuids.entries());
+        config.versions.extend(self.checks.self_check.entries());
+        config.versions.extend(self.checks.uuids.entries());
 
         config
     }
@@ -332,10 +302,8 @@ impl Task {
 
     fn report_lasting_silences(&mut self) {
         let wait = self.cluster.timing().wait;
-        for death in self
-            .deaths
-            .take_due(clock::boottime(), wait, |node| explains_silence(&self.cluster, node))
-        {
+        let is_explained = |node: &Name| explains_silence(&self.cluster, node);
+        for death in self.deaths.take_due(clock::boottime(), wait, is_explained) {
             self.report(&death);
             self.record.flush_events();
         }
@@ -346,14 +314,12 @@ impl Task {
         self.record_fact(fact);
 
         let is_new_owner = matches!(fact, Fact::Given { to: Some(to), .. } if *to == self.node);
-        let change =
-            is_new_owner.then(|| ReleaseChange::of(fact, &self.cluster.view().register)).flatten();
-        match change {
-            Some(change) => {
-                self.record.fact(change.event(clock::wall()));
-                self.reporter.announce_release(fact, &change);
-            }
-            None => self.reporter.tell(fact),
+        if is_new_owner && let Some(change) = ReleaseChange::of(fact, &self.cluster.view().register)
+        {
+            self.record.fact(change.event(clock::wall()));
+            self.reporter.announce_release(fact, &change);
+        } else {
+            self.reporter.tell(fact);
         }
     }
 
@@ -385,13 +351,6 @@ impl Task {
         }
     }
 
-    fn send_to_runner(&self, group: &Name, word: RunnerMessage) {
-        if let Some(life) = self.runners.get(group) {
-            // A runner exits only together with this task.
-            let _ = life.send(word);
-        }
-    }
-
     fn record_fact(&self, fact: &Fact) {
         for line in messages::lines(fact, &self.node, clock::wall(), 0) {
             self.record.fact(line);
@@ -406,8 +365,8 @@ impl Task {
 
 /// Returns whether the heartbeats of `node` are missing because it or this node has lost etcd.
 fn explains_silence(cluster: &Cluster, node: &Name) -> bool {
-    let is_alive = |(name, sight): &(Name, HeartbeatStatus)| {
-        name == node && matches!(sight, HeartbeatStatus::Fresh { .. })
+    let is_alive = |(name, status): &(Name, HeartbeatStatus)| {
+        name == node && matches!(status, HeartbeatStatus::Fresh { .. })
     };
     cluster.is_cut_off() || cluster.informed_view().seen.iter().any(is_alive)
 }

@@ -23,7 +23,7 @@ impl Task {
 
     /// Updates the memory, and reports the outcome of a restore.
     pub(super) fn memorize(&mut self, register: &Register) {
-        let Some(Aftermath { kept, lost }) = self.memory.update(register) else { return };
+        let Some(Aftermath { kept, lost }) = self.files.memory.update(register) else { return };
 
         if !kept.is_empty() {
             self.record_note(

@@ -5,35 +5,30 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
-use tokio::sync::RwLock;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Cluster, Config, Name, Saved, Timing, View};
 
 use super::Task;
+use super::parts::{Checks, Requests, Runners, StateReads, StoredFiles};
 use crate::cluster::changes::Changes;
 use crate::cluster::deaths::Deaths;
-use crate::cluster::disk_uuids::Uuids;
 use crate::cluster::failsafe::Failsafe;
 use crate::cluster::links::Links;
 use crate::cluster::memory::Memory;
 use crate::cluster::reporter::ProblemReporter;
-use crate::cluster::runner::{GroupRunner, RunnerContext};
+use crate::cluster::runner::RunnerContext;
 use crate::cluster::saved::cautious_timing;
 use crate::cluster::shutdown::EndedTermFile;
-use crate::cluster::state_watch::StateWatch;
 use crate::cluster::stops::StopsFile;
 use crate::cluster::store::Store;
-use crate::cluster::survival::inspector::Inspector;
-use crate::cluster::survival::self_check::SelfCheck;
 use crate::cluster::{Prepared, config};
 use crate::os::clock;
 use crate::os::failover::lease::Lease;
 use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;
-use crate::util::task::boxed;
 
 /// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use
 /// that daemon's timing, which is `recorded` if it saved that too.
@@ -44,8 +39,11 @@ fn resume(
     lease: &Lease,
     now: Time,
 ) -> Cluster {
-    let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
-    let timing = recorded.or_else(|| config.lasting.then(cautious)).unwrap_or(config.timing);
+    let timing = match recorded {
+        Some(timing) => timing,
+        None if config.lasting => cautious_timing(config.timing, saved.deadline.since(now)),
+        None => config.timing,
+    };
     lease.resume(recorded.unwrap_or(config.timing).hold);
     let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
     cluster.configure(now, config);
@@ -63,8 +61,19 @@ impl Task {
     ) -> (Task, Arc<ArcSwap<View>>) {
         let now = clock::boottime();
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
-        let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } =
-            prepared;
+        let Prepared {
+            node,
+            os,
+            lease,
+            run,
+            after,
+            settings,
+            saved,
+            file,
+            network,
+            group_updates,
+            ..
+        } = prepared;
         let config = Config { lasting, ..config(&node, &prepared.plans, after, &settings) };
 
         let notified = dispatcher.clone();
@@ -84,13 +93,11 @@ impl Task {
         };
 
         let (event_sender, event_receiver) = unbounded_channel();
-        let (snapshot_sender, snapshot_receiver) = unbounded_channel();
         let (finished_sender, finished) = unbounded_channel();
         let keeper = os.keeper();
         let lease_events = lease.events();
-        let late_hooks_lock = Arc::new(RwLock::new(()));
         let runner_context = RunnerContext {
-            late_hooks_lock: late_hooks_lock.clone(),
+            late_hooks_lock: Arc::default(),
             unfinished: Arc::default(),
             finished: finished_sender,
             restarts: Arc::default(),
@@ -117,12 +124,9 @@ impl Task {
         let ended_term = EndedTermFile::open(&runner_context, cluster.saved().is_some());
         cluster.resume_ended_term(ended_term.ended);
 
-        let mut runners = HashMap::new();
-        for group in names {
-            let (runner, sender) =
-                GroupRunner::launch(&group, runner_context.clone(), running.get(&group).copied());
-            jobs.spawn(boxed(runner));
-            runners.insert(group, sender);
+        let mut runners = Runners::new(runner_context, finished);
+        for group in &names {
+            runners.launch(group, running.get(group).copied(), &mut jobs);
         }
 
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
@@ -137,9 +141,8 @@ impl Task {
             timing: timing.clone(),
         }));
 
-        let watch = StateWatch::new(store.clone());
+        let reads = StateReads::new(store.clone());
         let task = Task {
-            late_hooks_lock,
             cluster,
             effects: Vec::new(),
             node,
@@ -153,36 +156,23 @@ impl Task {
             network,
             after,
             settings,
-            keeper,
-            saved: file,
-            stops,
-            memory,
-            ended_term,
+            files: StoredFiles { keeper, saved: file, stops, memory, ended_term },
             trials: super::trials::Trials::new(),
             releases: Releases::default(),
-            inspector: Inspector::new(prepared.etcd),
-            self_check: SelfCheck::default(),
-            uuids: Uuids::default(),
-            disks_outdated: Arc::default(),
+            checks: Checks::new(prepared.etcd),
             deaths: Deaths::default(),
             is_cut_off,
             runners,
-            finished,
-            runner_context,
             jobs,
             event_sender,
             event_receiver,
-            snapshot_sender,
-            snapshot_receiver,
-            read_in_progress: false,
-            watch,
+            reads,
             links: Links::default(),
             failsafe,
             lease_events,
-            news,
-            requesters: HashMap::new(),
+            group_updates,
+            requests: Requests::default(),
             handovers: HashMap::new(),
-            last_request: 0,
             view: view.clone(),
             has_left: false,
         };

@@ -41,7 +41,9 @@ impl Trials {
     }
 
     fn forget(&mut self, group: &Name) {
-        self.judges.remove(group).inspect(|judge| judge.abort());
+        if let Some(judge) = self.judges.remove(group) {
+            judge.abort();
+        }
         self.starts.remove(group);
     }
 }
@@ -79,8 +81,9 @@ impl Task {
         let pending = Start { epoch: epoch.0, is_pending: true, failure: None };
         self.trials.starts.set(group, pending.clone());
 
-        let (dispatcher, sender, tree) =
-            (self.dispatcher.clone(), self.trials.sender.clone(), group.clone());
+        let dispatcher = self.dispatcher.clone();
+        let sender = self.trials.sender.clone();
+        let tree = group.clone();
         let judge = self.jobs.spawn(boxed(async move {
             let goal = Goal::all_up(
                 &tree,
@@ -108,8 +111,11 @@ impl Task {
 
         // A group that was no better on its previous node would otherwise make that node impossible
         // to drain.
-        let failure = start.failure.clone().filter(|_| !self.trials.troubled.contains(&group));
-        self.cluster.end_trial(&group, Epoch(start.epoch), failure.map_or(Ok(()), Err));
+        let result = match &start.failure {
+            Some(why) if !self.trials.troubled.contains(&group) => Err(why.clone()),
+            _ => Ok(()),
+        };
+        self.cluster.end_trial(&group, Epoch(start.epoch), result);
         self.trials.starts.set(&group, start);
         self.handle_event(Event::Tick);
     }
@@ -129,10 +135,11 @@ impl Task {
                 continue;
             }
 
-            match self.store.note(group).and_then(trouble_in) {
-                Some(_) => self.trials.troubled.insert(group.clone()),
-                None => self.trials.troubled.remove(group),
-            };
+            if self.store.note(group).and_then(trouble_in).is_some() {
+                self.trials.troubled.insert(group.clone());
+            } else {
+                self.trials.troubled.remove(group);
+            }
         }
     }
 }

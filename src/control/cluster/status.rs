@@ -13,7 +13,7 @@ use woodward_engine::cluster::{
 };
 
 use crate::cluster::fence_checks::FenceCheck;
-use crate::cluster::lookup::{node_of, sight};
+use crate::cluster::lookup::{heartbeat_status, node_of};
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
 use crate::control::compat;
@@ -417,7 +417,7 @@ fn group_names(view: &View) -> Vec<Name> {
 /// pause or because this node is the one cut off, but that cannot be known.
 fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     let timing = view.register.member(name).map_or(Timing::NORMAL, |member| member.timing);
-    match sight(view, name) {
+    match heartbeat_status(view, name) {
         _ if *name == view.me && view.term.is_some() => (Seen::Alive, None),
         _ if *name == view.me => (Seen::Absent, None),
         HeartbeatStatus::Fresh { at } if now.since(at) >= timing.wait.min(timing.beat * 10) => {

@@ -61,15 +61,15 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         shared.members.iter().partition(|member| member.is_healthy());
     let turn = shared.heartbeat_rotation.fetch_add(1, Ordering::Relaxed);
     let first = if good.is_empty() { None } else { Some(turn % good.len()) };
-    let mut out = 0;
+    let mut pending = 0;
     for member in doubtful.iter().copied().chain(first.map(|at| good[at])) {
         send(member);
-        out += 1;
+        pending += 1;
     }
 
     let mut rest: Vec<_> =
         good.iter().enumerate().filter(|(at, _)| Some(*at) != first).map(|(_, m)| *m).collect();
-    while out > 0 {
+    while pending > 0 {
         let bound = if rest.is_empty() { until } else { timeout };
         match timeout_at(bound, heard.recv()).await {
             Ok(Some(Ok(answer))) => {
@@ -83,7 +83,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
                 }
                 return shared.interpret_txn_response(&answer, base, witness.as_ref());
             }
-            Ok(Some(Err(_))) => out -= 1,
+            Ok(Some(Err(_))) => pending -= 1,
             Ok(None) => break,
             Err(_) if rest.is_empty() => break,
             Err(_) => {
@@ -95,7 +95,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
 
         for member in rest.drain(..) {
             send(member);
-            out += 1;
+            pending += 1;
         }
     }
 

@@ -193,8 +193,8 @@ pub const RANGE: &str = "/v3/kv/range";
 pub const TXN: &str = "/v3/kv/txn";
 
 /// Returns whether this error message means that etcd has reached its quota.
-pub fn is_full(words: &str) -> bool {
-    words.contains("database space exceeded")
+pub fn is_full(message: &str) -> bool {
+    message.contains("database space exceeded")
 }
 
 /// The start of the fault of members that do not form one cluster.
@@ -207,9 +207,9 @@ pub(crate) fn is_separate(message: &str) -> bool {
 
 /// Returns whether this error message means that etcd rejects the login or denies access to the
 /// cluster state.
-pub fn is_locked(words: &str) -> bool {
+pub fn is_locked(message: &str) -> bool {
     let refusals = ["cannot log in", "permission denied"];
-    refusals.iter().chain(&STALE_LOGIN_MESSAGES).any(|refusal| words.contains(refusal))
+    refusals.iter().chain(&STALE_LOGIN_MESSAGES).any(|refusal| message.contains(refusal))
 }
 
 /// The advice that follows etcd's "permission denied".
@@ -355,7 +355,7 @@ impl ErrorResponse {
     /// Returns whether the auth token is stale. The request was not applied, and a new login may
     /// help.
     pub fn needs_login(&self) -> bool {
-        self.code == 16 || STALE_LOGIN_MESSAGES.iter().any(|words| self.message.contains(words))
+        self.code == 16 || STALE_LOGIN_MESSAGES.iter().any(|message| self.message.contains(message))
     }
 
     /// Returns whether etcd has authentication disabled.
@@ -391,8 +391,8 @@ impl ErrorResponse {
 
     /// Returns etcd's message, with advice if a remedy is known.
     pub fn describe(&self) -> String {
-        let words = self.message.strip_prefix("etcdserver: ").unwrap_or(&self.message);
-        let words: String = words.chars().take(300).flat_map(char::escape_debug).collect();
+        let message = self.message.strip_prefix("etcdserver: ").unwrap_or(&self.message);
+        let message: String = message.chars().take(300).flat_map(char::escape_debug).collect();
         let help = if is_full(&self.message) {
             " (compact and defragment the etcd database, then run etcdctl alarm disarm)"
         } else if self.message.contains("too many operations") {
@@ -406,7 +406,7 @@ impl ErrorResponse {
         } else {
             ""
         };
-        format!("etcd reports: {words}{help}")
+        format!("etcd reports: {message}{help}")
     }
 }
 

@@ -99,10 +99,10 @@ impl Etcd {
     /// user.
     pub(crate) async fn keep_logged_in(&self) {
         let common = &self.0.common;
-        let Some(root) = common.key_root.get().filter(|_| common.credentials.login.is_some())
-        else {
+        let Some(root) = common.key_root.get() else { return };
+        if common.credentials.login.is_none() {
             return;
-        };
+        }
 
         for member in &self.0.members {
             member.forget_expiring_login();

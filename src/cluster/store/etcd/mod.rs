@@ -211,8 +211,8 @@ impl Common {
         }
     }
 
-    fn count_request(&self, lane: Pool, path: &str) {
-        let counter = match (lane, path) {
+    fn count_request(&self, pool: Pool, path: &str) {
+        let counter = match (pool, path) {
             (Pool::Heartbeat, _) => &self.beats,
             (Pool::General, gateway::TXN) => &self.transactions,
             _ => &self.others,
@@ -400,7 +400,6 @@ impl Shared {
         clusters.stable_sort();
         clusters.dedup();
         let of = self.members.len();
-        let members = "members";
         Err(match faults.into_iter().next() {
             _ if clusters.len() > 1 => StoreError::Refused {
                 member: "all its members".to_owned(),
@@ -410,7 +409,7 @@ impl Shared {
             },
             Some(StoreError::Away { member, why }) if !answers.is_empty() => StoreError::Away {
                 member,
-                why: format!("{why}; more than half of the {of} {members} must respond at startup"),
+                why: format!("{why}; more than half of the {of} members must respond at startup"),
             },
             Some(error) => error,
             None => StoreError::Away {
@@ -440,9 +439,9 @@ impl Shared {
             }
 
             let mut newest = Status::default();
-            let mut secret = true;
+            let mut is_refused_by_all = true;
             while let Some(answer) = asked.join_next().await {
-                secret &= matches!(&answer, Ok(Err(fault)) if fault.refused);
+                is_refused_by_all &= matches!(&answer, Ok(Err(fault)) if fault.refused);
                 if let Ok(Ok(status)) = answer
                     && status.leader != 0
                     && status.header.raft_term >= newest.header.raft_term
@@ -456,7 +455,7 @@ impl Shared {
                     member.note_leader(newest.leader);
                 }
                 this.leader_term.fetch_max(newest.header.raft_term, Ordering::Relaxed);
-            } else if secret {
+            } else if is_refused_by_all {
                 // All members refuse the status query, so repeating it in this term is pointless.
                 this.leader_term.fetch_max(term, Ordering::Relaxed);
             }
@@ -594,7 +593,7 @@ impl Shared {
                     entries.push((key, base.to_cluster(entry.mod_revision), value));
                 }
                 Err(_) if self.prefix.is_decision(&entry.key) => {}
-                Err(nonsense) => tracing::warn!("{nonsense}"),
+                Err(error) => tracing::warn!("{error}"),
             }
         }
         entries.stable_sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
@@ -753,17 +752,17 @@ impl Store for Etcd {
     }
 
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched> {
-        let (news, receiver) = unbounded_channel();
-        spawn(watch::run(self.0.clone(), after, None, news));
+        let (sender, receiver) = unbounded_channel();
+        spawn(watch::run(self.0.clone(), after, None, sender));
         receiver
     }
 
     fn watch_nodes(&self, after: u64, nodes: &BTreeSet<Name>) -> UnboundedReceiver<Watched> {
-        let (news, receiver) = unbounded_channel();
+        let (sender, receiver) = unbounded_channel();
         // Each range has its own stream, because the gateway does not reliably read a second
         // request from one.
         for range in self.0.prefix.ranges(nodes.iter()) {
-            spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
+            spawn(watch::run(self.0.clone(), after, Some(range), sender.clone()));
         }
         receiver
     }

@@ -48,25 +48,25 @@ enum StreamEnd {
     Fault(MemberFault),
 }
 
-/// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes
-/// are missed. With `part`, only that range of keys is watched, and silence is normal.
+/// Sends all changes after the revision `after` to `sender`, until the receiver is dropped or
+/// changes are missed. With `part`, only that range of keys is watched, and silence is normal.
 pub(super) async fn run(
     shared: Arc<Shared>,
     after: u64,
     part: Option<(String, String)>,
-    news: UnboundedSender<Watched>,
+    sender: UnboundedSender<Watched>,
 ) {
     // A watch always follows a read, which has determined the offset.
     let base = shared.common.base().unwrap_or_default();
     let Some(mut last_forwarded) = base.to_etcd(after) else {
         // The receiver may have been dropped.
-        let _ = news.send(Watched::Lost);
+        let _ = sender.send(Watched::Lost);
         return;
     };
 
     let mut pause = MIN_RETRY_DELAY;
     let mut failed = None;
-    let mut answer = String::new();
+    let mut last_reason = String::new();
     loop {
         // The member that has just failed is tried last.
         let mut members = shared.members_by_preference();
@@ -75,7 +75,7 @@ pub(super) async fn run(
 
         let before = last_forwarded;
         let end = if shared.ensure_identified().await.is_ok() {
-            follow(&shared, &member, base, part.as_ref(), &mut last_forwarded, &news).await
+            follow(&shared, &member, base, part.as_ref(), &mut last_forwarded, &sender).await
         } else {
             StreamEnd::Fault(MemberFault::unreachable(false, "its cluster ID is unknown"))
         };
@@ -83,14 +83,14 @@ pub(super) async fn run(
             StreamEnd::ReceiverClosed => return,
             StreamEnd::Lost => {
                 // The receiver may have been dropped.
-                let _ = news.send(Watched::Lost);
+                let _ = sender.send(Watched::Lost);
                 return;
             }
             StreamEnd::Fault(fault) => {
                 failed = Some(at);
-                if answer != fault.why {
+                if last_reason != fault.why {
                     tracing::warn!(member = %member.name, why = %fault.why, "an etcd watch failed and is moving to another member");
-                    answer = fault.why;
+                    last_reason = fault.why;
                 }
             }
         }
@@ -102,7 +102,7 @@ pub(super) async fn run(
         };
         tokio::select! {
             () = sleep(pause) => {}
-            () = news.closed() => return,
+            () = sender.closed() => return,
         }
     }
 }
@@ -115,7 +115,7 @@ async fn follow(
     base: RevisionOffset,
     part: Option<&(String, String)>,
     last_forwarded: &mut u64,
-    news: &UnboundedSender<Watched>,
+    sender: &UnboundedSender<Watched>,
 ) -> StreamEnd {
     let lag = (shared.beat() * 2).max(Duration::from_millis(400));
     let timeout = shared.request_timeout();
@@ -132,7 +132,7 @@ async fn follow(
     let mut rest: Vec<u8> = Vec::new();
     let mut split = Vec::new();
     let mut heard = Instant::now();
-    let mut look = heard + lag;
+    let mut next_check = heard + lag;
     let mut asked = heard;
     // The highest revision that this client had written at the previous check. It must have been
     // delivered by the next one.
@@ -143,9 +143,9 @@ async fn follow(
             // Data that has already arrived is handled before the check for silence.
             biased;
             frame = lines.frame() => frame,
-            () = news.closed() => return StreamEnd::ReceiverClosed,
-            () = sleep_until(look), if part.is_none() => {
-                look = Instant::now() + lag;
+            () = sender.closed() => return StreamEnd::ReceiverClosed,
+            () = sleep_until(next_check), if part.is_none() => {
+                next_check = Instant::now() + lag;
                 if owed > *last_forwarded {
                     return StreamEnd::Fault(MemberFault::unreachable(false, "its watch does not report what changed"));
                 }
@@ -182,32 +182,20 @@ async fn follow(
 
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=end).collect();
-            match serde_json::from_slice::<WatchLine>(&line) {
-                Ok(WatchLine { error: Some(problem), .. }) => {
-                    return StreamEnd::Fault(MemberFault::refused(false, problem.describe()));
-                }
-                Ok(WatchLine { result: Some(batch), .. }) => {
-                    if let Some(end) = deliver_batch(
-                        shared,
-                        member,
-                        batch,
-                        &mut split,
-                        (base, &mut *last_forwarded),
-                        news,
-                    ) {
+            match parse_line(&line) {
+                Ok(Some(batch)) => {
+                    let position = (base, &mut *last_forwarded);
+                    if let Some(end) =
+                        deliver_batch(shared, member, batch, &mut split, position, sender)
+                    {
                         return end;
                     }
                 }
-                Ok(_) => {}
-                Err(error) => {
-                    return StreamEnd::Fault(MemberFault::refused(
-                        false,
-                        format!("invalid watch response: {error}"),
-                    ));
-                }
+                Ok(None) => {}
+                Err(fault) => return StreamEnd::Fault(fault),
             }
             heard = Instant::now();
-            look = heard + lag;
+            next_check = heard + lag;
         }
 
         if rest.len() > MAX_LINE {
@@ -219,6 +207,17 @@ async fn follow(
     }
 }
 
+/// Returns the batch in one line of a watch stream, if the line has one.
+fn parse_line(line: &[u8]) -> Result<Option<Batch>, MemberFault> {
+    match serde_json::from_slice::<WatchLine>(line) {
+        Ok(WatchLine { error: Some(problem), .. }) => {
+            Err(MemberFault::refused(false, problem.describe()))
+        }
+        Ok(WatchLine { result, .. }) => Ok(result),
+        Err(error) => Err(MemberFault::refused(false, format!("invalid watch response: {error}"))),
+    }
+}
+
 /// Delivers one batch, a complete revision at a time. `split` collects the changes of a revision
 /// that the server sent in fragments.
 fn deliver_batch(
@@ -227,7 +226,7 @@ fn deliver_batch(
     batch: Batch,
     split: &mut Vec<gateway::Change>,
     (base, last_forwarded): (RevisionOffset, &mut u64),
-    news: &UnboundedSender<Watched>,
+    sender: &UnboundedSender<Watched>,
 ) -> Option<StreamEnd> {
     if let Err(why) = shared.common.check_header(&batch.header) {
         return Some(StreamEnd::Fault(MemberFault::refused(false, why)));
@@ -270,7 +269,7 @@ fn deliver_batch(
     all.extend(changed);
 
     for (revision, changes) in all {
-        if news.send(Watched::Changed { revision: base.to_cluster(revision), changes }).is_err() {
+        if sender.send(Watched::Changed { revision: base.to_cluster(revision), changes }).is_err() {
             return Some(StreamEnd::ReceiverClosed);
         }
         *last_forwarded = revision;
@@ -295,8 +294,8 @@ fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
             shared.notes.update(&key, &change.kv.value);
             Some((key, Some(value)))
         }
-        Err(nonsense) => {
-            tracing::warn!("{nonsense}");
+        Err(error) => {
+            tracing::warn!("{error}");
             Some((key?, None))
         }
     }

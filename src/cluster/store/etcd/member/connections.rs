@@ -85,7 +85,7 @@ impl Member {
                 }
 
                 let (head, incoming) = response
-                    .map_err(|miss| MemberFault::unreachable(false, miss.why))?
+                    .map_err(|error| MemberFault::unreachable(false, error.why))?
                     .into_parts();
                 let body = http::whole(incoming)
                     .await
@@ -129,8 +129,10 @@ impl Member {
             let share = Instant::now() + left / u32::try_from(addresses.len() - at).unwrap_or(1);
             let connect = async {
                 let stream = TcpStream::connect(*address).await;
-                has_host_answered |=
-                    !stream.as_ref().is_err_and(|it| it.kind() != ErrorKind::ConnectionRefused);
+                has_host_answered |= match &stream {
+                    Ok(_) => true,
+                    Err(error) => error.kind() == ErrorKind::ConnectionRefused,
+                };
                 Connection::over(&self.place, stream?, tls).await
             };
             let connected = timeout_at(share, connect).await;

@@ -162,7 +162,9 @@ impl Member {
 
         let mut state = self.state.locked();
         state.healthy = fault.is_none();
-        state.is_host_silent &= !state.healthy;
+        if state.healthy {
+            state.is_host_silent = false;
+        }
         let outlasts = |fault: &MemberFault| match path {
             TXN => false,
             STATUS => fault.refused,
@@ -230,7 +232,7 @@ impl Member {
             let mut connection = self.connect_with(Some(tls), until).await?;
             self.common.count_request(Pool::OneShot, STATUS);
             let response = connection.post(&self.place, STATUS, &[], "{}".into()).await;
-            let (head, incoming) = response.map_err(|miss| miss.why)?.into_parts();
+            let (head, incoming) = response.map_err(|error| error.why)?.into_parts();
             let body = http::whole(incoming).await?;
             match classify_error(head.status, &body) {
                 // An error from etcd itself, such as a demand to log in, shows that the
@@ -380,9 +382,11 @@ impl Member {
                     return Ok((connection, head.status, incoming));
                 }
                 // The connection was closed while it was idle, so try the next one.
-                Ok(Err(miss)) if !miss.sent && !fresh => {}
-                Ok(Err(miss)) => {
-                    return Err(RequestError::Fault(MemberFault::unreachable(miss.sent, miss.why)));
+                Ok(Err(error)) if !error.sent && !fresh => {}
+                Ok(Err(error)) => {
+                    return Err(RequestError::Fault(MemberFault::unreachable(
+                        error.sent, error.why,
+                    )));
                 }
                 Err(_) => {
                     return Err(RequestError::Fault(MemberFault::unreachable(
@@ -415,7 +419,7 @@ impl Member {
                     .await
                 {
                     Ok(Ok(response)) => response,
-                    Ok(Err(miss)) => return Err(MemberFault::unreachable(miss.sent, miss.why)),
+                    Ok(Err(error)) => return Err(MemberFault::unreachable(error.sent, error.why)),
                     Err(_) => return Err(MemberFault::unreachable(true, "the request timed out")),
                 };
 

@@ -75,7 +75,11 @@ impl Member {
 
     /// Returns when the certificate that the member shows now expires, in milliseconds since 1970.
     pub(in super::super) async fn certificate_expiry(&self, until: Instant) -> Option<u64> {
-        let tls = self.common.credentials.tls().filter(|_| self.place.secure)?;
+        if !self.place.secure {
+            return None;
+        }
+
+        let tls = self.common.credentials.tls()?;
         let address = *self.state.locked().addresses.first()?;
         let handshake = async {
             tls.server_expiry(&self.place.host, TcpStream::connect(address).await.ok()?).await
