@@ -211,7 +211,7 @@ pub(crate) enum Decision {
     GoAhead(Who),
 }
 
-/// News about a deferred operation.
+/// A message about a deferred operation.
 pub(crate) enum Update {
     /// An event for the client: a service delays the operation, or its `max` has expired.
     Event(FactLine),
@@ -321,11 +321,8 @@ impl Handle {
         now: bool,
         earlier: Option<Deferral>,
     ) -> Deferral {
-        self.defer_with_id(
-            interruption,
-            now,
-            earlier.as_ref().and_then(|earlier| earlier.id.clone()),
-        )
+        let id = earlier.as_ref().and_then(|earlier| earlier.id.clone());
+        self.defer_with_id(interruption, now, id)
     }
 
     /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait
@@ -375,11 +372,10 @@ impl Handle {
         let _ = self.waits.subscribe().wait_for(is_over).await;
 
         let unknown = |_| Cancellation::Because("its outcome is no longer known".to_owned());
-        self.find_wait(id)
-            .map_err(unknown)?
-            .error
-            .map(Cancellation::of_ended_wait)
-            .map_or(Ok(()), Err)
+        match self.find_wait(id).map_err(unknown)?.error {
+            Some(error) => Err(Cancellation::of_ended_wait(error)),
+            None => Ok(()),
+        }
     }
 
     /// Cancels a waiting operation or lets it go ahead, and returns what has become of it.

@@ -147,11 +147,16 @@ impl Wait {
         let busy = || open.iter().map(|(_, service)| *service).filter(|service| service.is_busy);
         let takes_turns =
             |service: &Service| service.can_take_turns && self.paused.contains(&*service.path);
-        if self.paused.len() > 1 && busy().next().is_some() && busy().all(takes_turns) {
+        let is_any_busy = busy().next().is_some();
+        // The services pause, but not at the same time, so each stop signal waits for a pause
+        // instead.
+        if self.paused.len() > 1 && is_any_busy && busy().all(takes_turns) {
             return step;
         }
 
-        self.is_blocked &= busy().next().is_some();
+        if !is_any_busy {
+            self.is_blocked = false;
+        }
         if !self.is_blocked && self.asked.is_none() {
             self.asked = Some(now);
         }

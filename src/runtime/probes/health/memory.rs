@@ -34,9 +34,10 @@ impl MemoryWatch {
             sleep(mark.start_after).await;
             loop {
                 sleep(mark.every).await;
-                let of = worker.clone();
+                let measured = worker.clone();
                 let read = move || {
-                    of.context.os.memory_without_cache(&of.child.path, of.generation.0, of.pid()?)
+                    let WorkerState { context, child, generation, .. } = &*measured;
+                    context.os.memory_without_cache(&child.path, generation.0, measured.pid()?)
                 };
                 let event = WorkerEvent::Memory(spawn_blocking(read).await.ok().flatten());
                 worker
@@ -50,17 +51,20 @@ impl MemoryWatch {
 
     /// Counts a reading, and describes it if it is above the mark.
     pub(in crate::runtime) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
-        let excess = bytes.filter(|bytes| *bytes > self.mark.bytes);
-        self.above = if excess.is_some() { self.above.saturating_add(1) } else { 0 };
-        // A reading above the mark is not a failed check, because a service that fails its checks
-        // cannot be busy.
-        if excess.is_none() {
-            self.record.count_check(true);
+        match bytes {
+            // This is not a failed check, because a service that fails its checks cannot be busy.
+            Some(bytes) if bytes > self.mark.bytes => {
+                self.above = self.above.saturating_add(1);
+                let mark = show_size(self.mark.bytes);
+                let used = bytes.div_ceil(1 << 20);
+                Some(format!("memory use of {used}M is above the mark of {mark}"))
+            }
+            _ => {
+                self.above = 0;
+                self.record.count_check(true);
+                None
+            }
         }
-        let mark = show_size(self.mark.bytes);
-        excess.map(|bytes| {
-            format!("memory use of {}M is above the mark of {mark}", bytes.div_ceil(1 << 20))
-        })
     }
 
     /// Returns whether the service has been above its mark for long enough.

@@ -93,8 +93,11 @@ fn effective_check(
     planned: Option<&Health>,
     announced: Option<Option<Duration>>,
 ) -> Option<Health> {
-    let watchdog = planned.is_none_or(|health| matches!(health.check, Check::Watchdog(_)));
-    let Some(announced) = announced.filter(|_| watchdog) else { return planned.cloned() };
+    let has_other_check = planned.is_some_and(|health| !matches!(health.check, Check::Watchdog(_)));
+    if has_other_check {
+        return planned.cloned();
+    }
+    let Some(announced) = announced else { return planned.cloned() };
     let start_after = planned.map(|health| health.start_after).unwrap_or_default();
     let check = Check::Watchdog(announced?);
     Some(Health { check, every: Duration::ZERO, timeout: Duration::ZERO, misses: 1, start_after })
@@ -153,9 +156,7 @@ pub(in crate::runtime) struct Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        if let Some(asking) = &self.running_check {
-            asking.abort();
-        }
+        self.cancel_check();
     }
 }
 
@@ -186,7 +187,9 @@ impl HealthMonitor {
         };
 
         let since = self.down.entry(path).or_default();
-        *since = since.or((row.state != State::Stopping).then_some(row.since));
+        if since.is_none() && row.state != State::Stopping {
+            *since = Some(row.since);
+        }
     }
 
     /// Forgets a path that no longer exists.
@@ -257,8 +260,8 @@ impl HealthMonitor {
         self.schedule.set(generation, Some(at), Some(watched.watch.next_due()));
     }
 
-    /// Notes whether a service works for its dependents, and tells the engine unless that is no
-    /// news.
+    /// Notes whether a service works for its dependents, and tells the engine unless the engine
+    /// knows that already.
     pub(in crate::runtime) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
         let was_checking = self.checking.remove(&path);
         let was_failing = if has_passed {
@@ -324,11 +327,10 @@ impl HealthMonitor {
         let lasts = |id| {
             engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped))
         };
-        let cause = down
-            .iter()
-            .map(|&(id, _)| (!watched.watch.may_need(since(id)), !lasts(id), id))
-            .min()?
-            .2;
+        // `false` sorts first, so the best cause is one that the service may need, and then one
+        // that lasts.
+        let rank = |id| (!watched.watch.may_need(since(id)), !lasts(id), id);
+        let (_, _, cause) = down.iter().map(|&(id, _)| rank(id)).min()?;
 
         let outage = DependencyOutage {
             since: down.iter().map(|&(id, _)| since(id)).max()?,
@@ -416,7 +418,9 @@ impl HealthMonitor {
             self.schedule.set(worker.generation, None, Some(watched.watch.next_due()));
             return Vec::new();
         }
-        self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
+        self.run_step(engine, worker, watched, None, late, |watch, context| {
+            watch.handle_due(context)
+        })
     }
 
     /// Skips the check of a service that has no process at the moment. Its earlier failures no
@@ -438,7 +442,7 @@ impl HealthMonitor {
         };
         let at = Some(watched.watch.next_due());
 
-        watched.running_check.take().inspect(AbortHandle::abort);
+        watched.cancel_check();
         watched.watch.skip(clock::now() + delay);
         if !watched.is_unhealthy() {
             watched.health_record.forget_misses();
@@ -476,8 +480,8 @@ impl HealthMonitor {
             self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
             return Vec::new();
         }
-        self.run_step(engine, worker, watched, at, false, |watch, moment| {
-            watch.handle_result(n, answer, moment)
+        self.run_step(engine, worker, watched, at, false, |watch, context| {
+            watch.handle_result(n, answer, context)
         })
     }
 
@@ -487,18 +491,18 @@ impl HealthMonitor {
         engine: &Engine,
         worker: &Arc<WorkerState>,
         watched: &mut Watched,
-        life: WatchdogMessage,
+        message: WatchdogMessage,
     ) -> Vec<Outcome> {
         let at = Some(watched.watch.next_due());
-        match life {
+        match message {
             WatchdogMessage::Alive => {
-                self.run_step(engine, worker, watched, at, false, |watch, moment| {
-                    watch.alive(moment)
+                self.run_step(engine, worker, watched, at, false, |watch, context| {
+                    watch.alive(context)
                 })
             }
             WatchdogMessage::Interval(Some(time)) => {
-                self.run_step(engine, worker, watched, at, false, |watch, moment| {
-                    watch.set_watchdog_interval(time, moment)
+                self.run_step(engine, worker, watched, at, false, |watch, context| {
+                    watch.set_watchdog_interval(time, context)
                 })
             }
             WatchdogMessage::Interval(None) => Vec::new(),
@@ -522,90 +526,19 @@ impl HealthMonitor {
     ) -> Vec<Outcome> {
         let now = clock::now();
         let (outage, down) = self.outage(engine, watched, now).unzip();
-        let moment = StepContext {
+        let context = StepContext {
             now,
             dependency_down: outage,
             dependency_failing: self.is_checking_dependency(engine, watched.path),
             late,
             pressure: &|| worker.pressure(),
         };
-        let todo = step(&mut watched.watch, &moment);
+        let actions = step(&mut watched.watch, &context);
         self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
 
-        let health = &watched.health.clone();
         let mut outcomes = Vec::new();
-        for todo in todo {
-            match todo {
-                WatchAction::StartCheck(n) => {
-                    watched.running_check = Some(spawn_check(worker, watched, n))
-                }
-                WatchAction::CancelCheck => {
-                    if let Some(asking) = watched.running_check.take() {
-                        asking.abort();
-                    }
-                }
-                WatchAction::Passed => {
-                    outcomes.push(Outcome::Passed);
-                    watched.record_success();
-                    self.conclude(worker.generation, watched.path, true);
-                }
-                WatchAction::Missed(why) => {
-                    watched
-                        .record_failure(&hide(&watched.secrets, &describe_failure(health, &why)));
-                    self.conclude(worker.generation, watched.path, false);
-                    if watched.health_record.failing() == 1 {
-                        self.suspect_dependencies_of(watched.path);
-                    }
-                }
-                // The dependency that is to blame is also a dependency of this service's
-                // dependents.
-                WatchAction::Excused(why) => {
-                    watched.record_excused_failure(&why);
-                    watched.health_record.excuse_misses();
-                    self.conclude(worker.generation, watched.path, true);
-                }
-                WatchAction::Uncounted(why) => watched.record_excused_failure(&why),
-                WatchAction::Failing => {
-                    outcomes.push(Outcome::Failing(watched.health_record.why()));
-                }
-                WatchAction::Suspended => {
-                    let whom = down.map(|id| engine.path(id)).unwrap_or_default();
-                    watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
-                    let text =
-                        format!("failed health checks do not restart it while {whom} is down");
-                    watched.waited_for = whom;
-                    outcomes.push(Outcome::Fact("suspended", text));
-                }
-                WatchAction::Resumed => {
-                    watched.health_record.change(|health| health.waits_for = None);
-                    let text = "failed health checks restart it again".to_owned();
-                    outcomes.push(Outcome::Fact("resumed", text));
-                }
-                WatchAction::Starved(figures) => {
-                    watched.health_record.change(|health| health.starved = Some(figures.clone()));
-                    let text = format!(
-                        "{}; starved, one grace period: {figures}",
-                        watched.health_record.why()
-                    );
-                    outcomes.push(Outcome::Fact("starved", text));
-                }
-                WatchAction::Unhealthy => {
-                    let why = watched.health_record.why();
-                    let times = health.misses;
-                    let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
-                    let times =
-                        if many { format!(", {times} times in a row") } else { String::new() };
-
-                    let grace = watched.health_record.now().starved;
-                    let grace = grace.map(|figures| {
-                        format!("; the extra round of checks for an overloaded host is used up: {figures}")
-                    });
-                    outcomes.push(Outcome::Unhealthy(format!(
-                        "{why}{times}{}",
-                        grace.unwrap_or_default()
-                    )));
-                }
-            }
+        for action in actions {
+            self.carry_out(engine, worker, watched, action, down, &mut outcomes);
         }
 
         if watched.watch.is_suspended() && watched.watch.running_check().is_none() {
@@ -619,13 +552,79 @@ impl HealthMonitor {
 
         // Another dependency may have become the cause of a suspension, and the condition depends
         // on which.
-        if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
+        if watched.watch.is_suspended()
+            && let Some(cause) = down.map(|id| engine.path(id))
             && cause != watched.waited_for
         {
             watched.health_record.change(|health| health.waits_for = Some(cause.clone()));
             watched.waited_for = cause;
         }
         outcomes
+    }
+
+    /// Carries out one action of a watch, and adds what the dispatcher has to do to `outcomes`.
+    /// `down` is the dependency that best explains a failed check.
+    fn carry_out(
+        &mut self,
+        engine: &Engine,
+        worker: &Arc<WorkerState>,
+        watched: &mut Watched,
+        action: WatchAction,
+        down: Option<PathId>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        match action {
+            WatchAction::StartCheck(n) => {
+                watched.running_check = Some(spawn_check(worker, watched, n))
+            }
+            WatchAction::CancelCheck => watched.cancel_check(),
+            WatchAction::Passed => {
+                outcomes.push(Outcome::Passed);
+                watched.record_success();
+                self.conclude(worker.generation, watched.path, true);
+            }
+            WatchAction::Missed(why) => {
+                let why = describe_failure(&watched.health, &why);
+                watched.record_failure(&hide(&watched.secrets, &why));
+                self.conclude(worker.generation, watched.path, false);
+                if watched.health_record.failing() == 1 {
+                    self.suspect_dependencies_of(watched.path);
+                }
+            }
+            // The dependency that is to blame is also a dependency of this service's
+            // dependents.
+            WatchAction::Excused(why) => {
+                watched.record_excused_failure(&why);
+                watched.health_record.excuse_misses();
+                self.conclude(worker.generation, watched.path, true);
+            }
+            WatchAction::Uncounted(why) => watched.record_excused_failure(&why),
+            WatchAction::Failing => {
+                outcomes.push(Outcome::Failing(watched.health_record.why()));
+            }
+            WatchAction::Suspended => {
+                let dependency = down.map(|id| engine.path(id)).unwrap_or_default();
+                watched.health_record.change(|health| health.waits_for = Some(dependency.clone()));
+                let text =
+                    format!("failed health checks do not restart it while {dependency} is down");
+                watched.waited_for = dependency;
+                outcomes.push(Outcome::Fact("suspended", text));
+            }
+            WatchAction::Resumed => {
+                watched.health_record.change(|health| health.waits_for = None);
+                let text = "failed health checks restart it again".to_owned();
+                outcomes.push(Outcome::Fact("resumed", text));
+            }
+            WatchAction::Starved(figures) => {
+                watched.health_record.change(|health| health.starved = Some(figures.clone()));
+                let text = format!(
+                    "{}; starved, one grace period: {figures}",
+                    watched.health_record.why()
+                );
+                outcomes.push(Outcome::Fact("starved", text));
+            }
+            WatchAction::Unhealthy => outcomes.push(Outcome::Unhealthy(watched.verdict_text())),
+        }
     }
 }
 
@@ -657,11 +656,14 @@ impl Watched {
     /// unless the check has been given more time or has been dropped.
     fn excuse_late_probe(&mut self, worker: &WorkerState) -> Option<Vec<Outcome>> {
         let is_command = matches!(self.health.check, Check::Probe(crate::plan::Probe::Exec(_)));
-        let n = self.watch.running_check().filter(|_| is_command)?;
+        if !is_command {
+            return None;
+        }
+        let n = self.watch.running_check()?;
         match worker.probe_start()? {
             ProbeStart::At(start) => self.watch.count_timeout_from(start).then(Vec::new),
             ProbeStart::Requested(_) if worker.context.os.start_capacity() == 0 => {
-                self.running_check.take().inspect(AbortHandle::abort);
+                self.cancel_check();
                 Some(self.record_not_run(n, "too many other processes were being started"))
             }
             _ => None,
@@ -681,6 +683,26 @@ impl Watched {
 
     pub(in crate::runtime) fn unhealthy_since(&self) -> Option<Time> {
         self.watch.unhealthy_since()
+    }
+
+    fn cancel_check(&mut self) {
+        if let Some(check) = self.running_check.take() {
+            check.abort();
+        }
+    }
+
+    /// Returns why the service has been found unhealthy.
+    fn verdict_text(&self) -> String {
+        let mut text = self.health_record.why();
+        if !self.has_watchdog() && self.health.misses > 1 {
+            text += &format!(", {} times in a row", self.health.misses);
+        }
+        if let Some(figures) = self.health_record.now().starved {
+            text += &format!(
+                "; the extra round of checks for an overloaded host is used up: {figures}"
+            );
+        }
+        text
     }
 
     fn record_success(&mut self) {
@@ -706,7 +728,7 @@ impl Watched {
         self.health_record.set_unhealthy_since(self.watch.unhealthy_since());
         self.set_last_failure(&format!("not checked: {why}"));
 
-        report.map(|_| Outcome::Failing(self.health_record.why())).into_iter().collect()
+        if report.is_some() { vec![Outcome::Failing(self.health_record.why())] } else { Vec::new() }
     }
 
     fn set_last_failure(&mut self, why: &str) {
@@ -728,7 +750,10 @@ fn dependencies_among(
     path: PathId,
     paths: &mut dyn ExactSizeIterator<Item = PathId>,
 ) -> Vec<(PathId, bool)> {
-    let mut relied = if paths.len() == 0 { Vec::new() } else { engine.relies_on(path) };
+    if paths.len() == 0 {
+        return Vec::new();
+    }
+    let mut relied = engine.relies_on(path);
     if relied.is_empty() {
         return Vec::new();
     }
@@ -770,11 +795,11 @@ fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHan
     let check = watched.health.check.clone();
     let timeout = watched.health.timeout;
     let options = watched.plan.probing().clone();
-    let last_look = watched.last_observation.clone();
+    let last_observation = watched.last_observation.clone();
     let task = spawn(async move {
         let answer = match &check {
             Check::Probe(probe) => probe_health(&worker, options.for_health(probe), timeout).await,
-            Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,
+            Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_observation).await,
             Check::Watchdog(_) => return,
         };
         let event = WorkerEvent::HealthCheckResult(n, answer);

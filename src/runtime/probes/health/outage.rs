@@ -49,10 +49,12 @@ impl Evidence {
         let Some(outage) = outage else { return Blame::Service };
         let is_independent = self.worked.is_some_and(|at| at >= outage.since + INDEPENDENT_AFTER);
         let has_worked_since = self.worked.unwrap_or(self.ready) > outage.since + NOTICED_WITHIN;
+        // An unhealthy dependency may still work in part, so a success says little about it.
+        let has_worked_without_it = has_worked_since && !outage.is_unhealthy;
 
         if is_independent && !outage.blocks_start {
             Blame::Service
-        } else if self.is_at_fault || is_independent || has_worked_since && !outage.is_unhealthy {
+        } else if self.is_at_fault || is_independent || has_worked_without_it {
             Blame::Unclear
         } else {
             Blame::Dependency

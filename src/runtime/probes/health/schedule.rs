@@ -17,9 +17,14 @@ impl Schedule {
 
     /// Moves a generation's entry from one time to another. `None` stands for no entry.
     pub(super) fn set(&mut self, generation: Gen, from: Option<Time>, to: Option<Time>) {
-        if from != to {
-            from.map(|at| self.0.remove(&(at, generation)));
-            to.map(|at| self.0.insert((at, generation)));
+        if from == to {
+            return;
+        }
+        if let Some(at) = from {
+            self.0.remove(&(at, generation));
+        }
+        if let Some(at) = to {
+            self.0.insert((at, generation));
         }
     }
 

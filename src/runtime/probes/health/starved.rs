@@ -39,16 +39,17 @@ pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
                 Source::Group => ("of the last 10s it", 60.0, 60.0, 40.0),
                 Source::Machine => ("of the last 10s the host", 90.0, 60.0, 40.0),
             };
-            let seen =
-                1.0 - (-(since.as_secs_f64() - UPDATE_INTERVAL).max(UPDATE_INTERVAL) / DECAY).exp();
+            // This is the part of a stall that `avg10` shows so far.
+            let seconds = (since.as_secs_f64() - UPDATE_INTERVAL).max(UPDATE_INTERVAL);
+            let visible = 1.0 - (-seconds / DECAY).exp();
             let all = [
                 ("for CPU", cpu, cpu_at),
                 ("for I/O", io, io_at),
                 ("for memory", memory, memory_at),
             ];
-            let worst = all.into_iter().filter(|(_, share, at)| *share >= at * seen);
+            let exceeded = all.into_iter().filter(|(_, share, at)| *share >= at * visible);
             let worst =
-                worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
+                exceeded.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
             worst.map(|(what, share, _)| format!("{share:.0}% {whose} waited {what}"))
         }
         Pressure::Load(load) if load >= STARVING_LOAD => {

@@ -48,38 +48,69 @@ const REPORT_AFTER: Duration = Duration::from_secs(60);
 /// The least time between the start of a check and that of one which is brought forward.
 const EARLY_CHECK_GAP: Duration = Duration::from_millis(500);
 
-/// The health state machine of one generation.
-pub(crate) struct Watch {
+/// How a service is checked.
+struct Settings {
     every: Duration,
     retry_every: Option<Duration>,
-    /// When the latest check started.
-    last_start: Time,
     timeout: Duration,
+    /// The number of consecutive misses that lead to a verdict.
     misses: u32,
-    /// The keep-alive interval, if the check is a watchdog.
+    /// The keep-alive interval, if the check is a watchdog. The service may change it.
     watchdog: Option<Duration>,
     /// Whether the child is a task, whose keep-alive is a call.
     is_task: bool,
-    phase: Phase,
-    state: State,
-    checks_started: u32,
-    /// `Some` during [`RESPONSE_GRACE`]. The value is whether woodward noticed the timeout late.
-    timed_out: Option<bool>,
-    missed: u32,
-    grace_used: bool,
-    suspended: bool,
-    last_success: Time,
     /// How old the work that a successful check proves may be.
     max_age: Duration,
-    evidence: Evidence,
-    /// When the first check of this episode failed or could not be run, and how many have done so.
-    episode: Option<(Time, u32)>,
+}
+
+impl Settings {
+    fn new(health: &Health) -> Settings {
+        let (watchdog, max_age) = match health.check {
+            Check::Watchdog(time) => (Some(time), Duration::ZERO),
+            Check::Fresh { max_age, .. } => (None, max_age),
+            Check::Probe(_) => (None, Duration::ZERO),
+        };
+        Settings {
+            every: health.every,
+            retry_every: None,
+            timeout: health.timeout,
+            misses: if watchdog.is_some() { 1 } else { health.misses },
+            watchdog,
+            is_task: false,
+            max_age,
+        }
+    }
+}
+
+/// The health state machine of one generation.
+pub(crate) struct Watch {
+    settings: Settings,
+
+    // The schedule.
+    phase: Phase,
     /// When `start_after` ends.
     checked_from: Time,
     recheck: Option<Recheck>,
     /// While a recheck runs, when the next regular check is due. It takes that check's place if it
     /// lasts so long.
     displaced: Option<Time>,
+
+    // The current check.
+    state: State,
+    checks_started: u32,
+    /// When the latest check started.
+    last_start: Time,
+    /// `Some` during [`RESPONSE_GRACE`]. The value is whether woodward noticed the timeout late.
+    timed_out: Option<bool>,
+
+    // The results so far.
+    missed: u32,
+    grace_used: bool,
+    suspended: bool,
+    last_success: Time,
+    evidence: Evidence,
+    /// When the first check of this episode failed or could not be run, and how many have done so.
+    episode: Option<(Time, u32)>,
     /// When the latest unbroken series of successful checks began.
     passing_since: Option<Time>,
 }
@@ -143,40 +174,34 @@ impl Watch {
     pub(crate) fn new(health: &Health, n: u32, now: Time) -> Watch {
         let phase = Phase::nth(n);
         let from = now + health.start_after;
-        let watchdog = if let Check::Watchdog(time) = health.check { Some(time) } else { None };
-        let first = watchdog.map_or_else(|| phase.next(from, health.every), |time| from + time);
+        let settings = Settings::new(health);
+        let first = match settings.watchdog {
+            Some(time) => from + time,
+            None => phase.next(from, health.every),
+        };
 
         // A problem may have outlasted a reboot or a daemon, and then waits for the first success.
         let earliest = from.max(now + EARLY_CHECK_GAP);
         let due =
             if health.every > LONGEST_PAUSE { phase.next(earliest, LONGEST_PAUSE) } else { first };
 
+        let recheck = settings.watchdog.is_none().then(|| Recheck::between(earliest, due));
         Watch {
-            every: health.every,
-            retry_every: None,
-            last_start: now,
-            timeout: health.timeout,
-            misses: if watchdog.is_some() { 1 } else { health.misses },
-            watchdog,
-            is_task: false,
+            settings,
             phase,
+            checked_from: from,
+            recheck,
+            displaced: None,
             state: State::Waiting(first),
             checks_started: 0,
+            last_start: now,
             timed_out: None,
             missed: 0,
             grace_used: false,
             suspended: false,
             last_success: now,
-            max_age: if let Check::Fresh { max_age, .. } = health.check {
-                max_age
-            } else {
-                Duration::ZERO
-            },
             evidence: Evidence { ready: now, worked: None, is_at_fault: false },
             episode: None,
-            checked_from: from,
-            recheck: watchdog.is_none().then(|| Recheck::between(earliest, due)),
-            displaced: None,
             passing_since: None,
         }
     }
@@ -188,7 +213,7 @@ impl Watch {
 
     /// Repeats a failed check within seconds, because something waits for the service.
     pub(crate) fn recheck_soon(&mut self) {
-        if self.watchdog.is_none() {
+        if self.settings.watchdog.is_none() {
             self.recheck = self.recheck.map(Recheck::awaited);
         }
     }
@@ -208,7 +233,7 @@ impl Watch {
 
     /// Continues the episode of an earlier watch, which may have reported it already.
     pub(crate) fn continue_episode(&mut self, since: Time, is_reported: bool) {
-        self.episode = Some((since, self.misses));
+        self.episode = Some((since, self.settings.misses));
         self.evidence.is_at_fault = is_reported;
     }
 
@@ -220,7 +245,7 @@ impl Watch {
 
     /// Returns the start of the episode, once it has enough misses for a verdict.
     pub(crate) fn unhealthy_since(&self) -> Option<Time> {
-        self.episode.filter(|(_, count)| *count >= self.misses).map(|(since, _)| since)
+        self.episode.filter(|(_, count)| *count >= self.settings.misses).map(|(since, _)| since)
     }
 
     /// Counts a check that has not succeeded.
@@ -232,28 +257,29 @@ impl Watch {
     /// Reports the service if it has been unhealthy for `time`, unless that was done before.
     fn report_after(&mut self, time: Duration, now: Time) -> Option<WatchAction> {
         let is_due = self.unhealthy_since().is_some_and(|since| now.since(since) >= time);
-        let is_news = is_due && !std::mem::replace(&mut self.evidence.is_at_fault, true);
-
-        is_news.then_some(WatchAction::Failing)
+        if !is_due || self.evidence.is_at_fault {
+            return None;
+        }
+        self.evidence.is_at_fault = true;
+        Some(WatchAction::Failing)
     }
 
     /// Returns whether a dependency that went down at `since` may be why the service fails.
     pub(super) fn may_need(&self, since: Time) -> bool {
-        self.evidence.blame(Some(DependencyOutage {
-            since,
-            blocks_start: false,
-            is_unhealthy: false,
-        })) == Blame::Dependency
+        let outage = DependencyOutage { since, blocks_start: false, is_unhealthy: false };
+        self.evidence.blame(Some(outage)) == Blame::Dependency
     }
 
     /// Sets the interval from the start of a failed check to the start of the next one.
-    pub(crate) fn retrying(self, retry_every: Option<Duration>) -> Watch {
-        Watch { retry_every, ..self }
+    pub(crate) fn retrying(mut self, retry_every: Option<Duration>) -> Watch {
+        self.settings.retry_every = retry_every;
+        self
     }
 
     /// Sets whether the child is a task.
-    pub(crate) fn of_task(self, is_task: bool) -> Watch {
-        Watch { is_task, ..self }
+    pub(crate) fn of_task(mut self, is_task: bool) -> Watch {
+        self.settings.is_task = is_task;
+        self
     }
 
     /// Returns when [`Watch::handle_due`] must be called next.
@@ -267,10 +293,11 @@ impl Watch {
     /// Brings the next check forward as far as `start_after` allows. Returns whether it then runs
     /// at once.
     pub(super) fn check_early(&mut self, now: Time) -> bool {
+        if self.settings.watchdog.is_some() {
+            return false;
+        }
         let earliest = now.max(self.checked_from).max(self.last_start + EARLY_CHECK_GAP);
-
         match &mut self.state {
-            _ if self.watchdog.is_some() => false,
             State::Waiting(at) => {
                 *at = earliest.min(*at);
                 *at <= now + EARLY_CHECK_GAP
@@ -294,42 +321,44 @@ impl Watch {
     }
 
     /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
-    pub(crate) fn handle_due(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
+    pub(crate) fn handle_due(&mut self, context: &StepContext<'_>) -> Vec<WatchAction> {
         if let State::Waiting(regular) = self.state {
             let is_recheck = self.next_due() < regular;
-            if self.watchdog.is_none() {
+            if self.settings.watchdog.is_none() {
                 self.displaced = is_recheck.then_some(regular);
-                return self.start_check(moment);
+                return self.start_check(context);
             }
             // A watchdog cannot be probed, but any keep-alive would have cancelled the recheck.
             if is_recheck {
-                self.plan_recheck(moment.now);
+                self.plan_recheck(context.now);
                 return Vec::new();
             }
         }
 
         let Some(late) = self.timed_out.take() else {
-            self.timed_out = Some(moment.late);
+            self.timed_out = Some(context.late);
             let (State::Waiting(at) | State::Checking { until: at, .. }) = &mut self.state;
-            *at = moment.now + RESPONSE_GRACE;
+            *at = context.now + RESPONSE_GRACE;
             return Vec::new();
         };
-        let moment = &StepContext { late, ..*moment };
-        match (self.state, self.watchdog) {
-            (State::Waiting(_), time) => {
-                let time = time.unwrap_or(self.timeout);
-                self.state = State::Waiting(moment.now + time);
-                let keep_alive = if self.is_task { "call of alive()" } else { "WATCHDOG=1" };
+        let context = &StepContext { late, ..*context };
+        match self.state {
+            // Only a watchdog times out while it is waiting.
+            State::Waiting(_) => {
+                let time = self.settings.watchdog.unwrap_or(self.settings.timeout);
+                self.state = State::Waiting(context.now + time);
+                let keep_alive =
+                    if self.settings.is_task { "call of alive()" } else { "WATCHDOG=1" };
                 let reason = format!("no {keep_alive} within {}", span(time));
-                let todo = self.count_miss(reason, moment);
-                self.plan_recheck(moment.now);
-                todo
+                let actions = self.count_miss(reason, context);
+                self.plan_recheck(context.now);
+                actions
             }
-            (State::Checking { .. }, _) => {
+            State::Checking { .. } => {
                 let reason = self.timeout_reason();
-                let mut todo = vec![WatchAction::CancelCheck];
-                todo.extend(self.finish_failed_check(reason, moment));
-                todo
+                let mut actions = vec![WatchAction::CancelCheck];
+                actions.extend(self.finish_failed_check(reason, context));
+                actions
             }
         }
     }
@@ -344,20 +373,22 @@ impl Watch {
         self.forget_episode();
         self.recheck = None;
         self.checked_from = now;
-        self.state = State::Waiting(
-            self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time),
-        );
+        let due = match self.settings.watchdog {
+            Some(time) => now + time,
+            None => self.next_check_time(now),
+        };
+        self.state = State::Waiting(due);
     }
 
-    fn start_check(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        let is_over = self.evidence.blame(moment.dependency_down) == Blame::Service;
-        let mut todo = if is_over { self.resume() } else { Vec::new() };
+    fn start_check(&mut self, context: &StepContext<'_>) -> Vec<WatchAction> {
+        let is_over = self.evidence.blame(context.dependency_down) == Blame::Service;
+        let mut actions = if is_over { self.resume() } else { Vec::new() };
         self.checks_started = self.checks_started.wrapping_add(1);
         let n = self.checks_started;
-        self.last_start = moment.now;
-        self.state = State::Checking { n, until: moment.now + self.timeout };
-        todo.push(WatchAction::StartCheck(n));
-        todo
+        self.last_start = context.now;
+        self.state = State::Checking { n, until: context.now + self.settings.timeout };
+        actions.push(WatchAction::StartCheck(n));
+        actions
     }
 
     /// Handles the result of check number `n`. The result of a check that has timed out is ignored.
@@ -365,18 +396,18 @@ impl Watch {
         &mut self,
         n: u32,
         answer: Result<(), String>,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
     ) -> Vec<WatchAction> {
-        match self.state {
-            State::Checking { n: open, .. } if open == n => match answer {
-                Ok(()) => {
-                    self.state = State::Waiting(self.next_check_time(moment.now));
-                    let age = u64::try_from(self.max_age.as_millis()).unwrap_or(u64::MAX);
-                    self.count_success(Time(self.last_start.0.saturating_sub(age)), moment)
-                }
-                Err(why) => self.finish_failed_check(why, moment),
-            },
-            _ => Vec::new(),
+        if self.running_check() != Some(n) {
+            return Vec::new();
+        }
+        match answer {
+            Ok(()) => {
+                self.state = State::Waiting(self.next_check_time(context.now));
+                let age = u64::try_from(self.settings.max_age.as_millis()).unwrap_or(u64::MAX);
+                self.count_success(Time(self.last_start.0.saturating_sub(age)), context)
+            }
+            Err(why) => self.finish_failed_check(why, context),
         }
     }
 
@@ -386,7 +417,7 @@ impl Watch {
     }
 
     fn timeout_reason(&self) -> String {
-        format!("no answer within {}", span(self.timeout))
+        format!("no answer within {}", span(self.settings.timeout))
     }
 
     /// Returns the number of the check that fails at the due time that has come, and the reason. A
@@ -408,9 +439,9 @@ impl Watch {
     /// Returns whether this made the deadline later.
     pub(super) fn count_timeout_from(&mut self, start: Time) -> bool {
         let State::Checking { until, .. } = &mut self.state else { return false };
-        let is_later = start + self.timeout > *until;
+        let is_later = start + self.settings.timeout > *until;
         if is_later {
-            *until = start + self.timeout;
+            *until = start + self.settings.timeout;
             self.timed_out = None;
         }
         is_later
@@ -435,55 +466,55 @@ impl Watch {
     }
 
     /// Handles `WATCHDOG=1`.
-    pub(crate) fn alive(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        let Some(time) = self.watchdog else { return Vec::new() };
-        self.state = State::Waiting(moment.now + time);
-        self.count_success(moment.now, moment)
+    pub(crate) fn alive(&mut self, context: &StepContext<'_>) -> Vec<WatchAction> {
+        let Some(time) = self.settings.watchdog else { return Vec::new() };
+        self.state = State::Waiting(context.now + time);
+        self.count_success(context.now, context)
     }
 
     /// Handles `WATCHDOG_USEC=`, which sets a new interval and also counts as a keep-alive.
     pub(crate) fn set_watchdog_interval(
         &mut self,
         time: Duration,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
     ) -> Vec<WatchAction> {
-        if self.watchdog.is_some() {
-            self.watchdog = Some(time);
+        if self.settings.watchdog.is_some() {
+            self.settings.watchdog = Some(time);
         }
-        self.alive(moment)
+        self.alive(context)
     }
 
     /// Counts a check which shows that the service was working at `worked`.
-    fn count_success(&mut self, worked: Time, moment: &StepContext<'_>) -> Vec<WatchAction> {
+    fn count_success(&mut self, worked: Time, context: &StepContext<'_>) -> Vec<WatchAction> {
         // A recheck is planned from the start, and from any failure, until a check succeeds.
         if self.recheck.is_some() || self.passing_since.is_none() {
             self.passing_since = Some(worked);
         }
         self.missed = 0;
         self.grace_used = false;
-        self.last_success = moment.now;
+        self.last_success = context.now;
         self.timed_out = None;
         self.recheck = None;
         self.evidence.worked = Some(worked);
         self.forget_episode();
 
-        let mut todo = self.resume();
-        todo.push(WatchAction::Passed);
-        todo
+        let mut actions = self.resume();
+        actions.push(WatchAction::Passed);
+        actions
     }
 
-    fn finish_failed_check(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+    fn finish_failed_check(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
         self.timed_out = None;
-        let todo = if self.end_recheck(moment.now) {
-            self.note_failed_recheck(why, moment)
+        let actions = if self.end_recheck(context.now) {
+            self.note_failed_recheck(why, context)
         } else {
-            let todo = self.count_miss(why, moment);
-            self.state = State::Waiting(self.next_retry_time(moment.now));
-            todo
+            let actions = self.count_miss(why, context);
+            self.state = State::Waiting(self.next_retry_time(context.now));
+            actions
         };
 
-        self.plan_recheck(moment.now);
-        todo
+        self.plan_recheck(context.now);
+        actions
     }
 
     /// Returns to the regular schedule after a recheck. Returns `false` after a check that counts.
@@ -497,20 +528,20 @@ impl Watch {
 
     /// Lets a service that keeps others waiting become a problem, although its verdict may be hours
     /// away.
-    fn note_failed_recheck(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+    fn note_failed_recheck(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
         if !self.recheck.is_some_and(|recheck| recheck.is_awaited) {
             return Vec::new();
         }
-        if self.evidence.blame(moment.dependency_down) == Blame::Dependency {
+        if self.evidence.blame(context.dependency_down) == Blame::Dependency {
             return self.excuse(why);
         }
 
         let is_first = self.episode.is_none() && self.missed == 0;
-        self.extend_episode(moment.now);
+        self.extend_episode(context.now);
 
-        let mut todo = if is_first { vec![WatchAction::Missed(why)] } else { Vec::new() };
-        todo.extend(self.report_after(REPORT_AFTER, moment.now));
-        todo
+        let mut actions = if is_first { vec![WatchAction::Missed(why)] } else { Vec::new() };
+        actions.extend(self.report_after(REPORT_AFTER, context.now));
+        actions
     }
 
     /// Plans the recheck of a service that still fails at `now`.
@@ -520,89 +551,101 @@ impl Watch {
 
     fn excuse(&mut self, why: String) -> Vec<WatchAction> {
         self.forget_episode();
-        self.suspend().into_iter().chain([WatchAction::Excused(why)]).collect()
+        let mut actions = self.suspend();
+        actions.push(WatchAction::Excused(why));
+        actions
     }
 
-    fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        match self.evidence.blame(moment.dependency_down) {
+    fn count_miss(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
+        match self.evidence.blame(context.dependency_down) {
             Blame::Dependency => return self.excuse(why),
             Blame::Unclear => {
-                self.extend_episode(moment.now);
-                let mut todo = self.suspend();
-                todo.push(WatchAction::Missed(why));
-                todo.extend(self.report_after(Duration::ZERO, moment.now));
-                return todo;
+                self.extend_episode(context.now);
+                let mut actions = self.suspend();
+                actions.push(WatchAction::Missed(why));
+                actions.extend(self.report_after(Duration::ZERO, context.now));
+                return actions;
             }
             Blame::Service => {}
         }
 
-        let mut todo = self.resume();
-        if !todo.is_empty() {
-            todo.push(WatchAction::Uncounted(why));
-            return todo;
+        let was_suspended = self.suspended;
+        let mut actions = self.resume();
+        if was_suspended {
+            actions.push(WatchAction::Uncounted(why));
+            return actions;
         }
 
-        todo.push(WatchAction::Missed(why));
-        self.extend_episode(moment.now);
-        if moment.late && !self.grace_used {
+        actions.push(WatchAction::Missed(why));
+        self.extend_episode(context.now);
+        if context.late && !self.grace_used {
             self.grace_used = true;
             self.missed = 0;
-            todo.push(WatchAction::Starved(
+            actions.push(WatchAction::Starved(
                 "woodward itself was not running when the health check response was due".to_owned(),
             ));
-            return todo;
+            return actions;
         }
 
         self.missed += 1;
-        if self.missed < self.misses {
-            return todo;
+        if self.missed < self.settings.misses {
+            return actions;
         }
-        if moment.dependency_failing {
-            todo.extend(self.report_after(REPORT_AFTER, moment.now));
-            return todo;
+        if context.dependency_failing {
+            actions.extend(self.report_after(REPORT_AFTER, context.now));
+            return actions;
         }
 
         self.missed = 0;
         let figures = if self.grace_used {
             None
         } else {
-            starved((moment.pressure)(), moment.now.since(self.last_success))
+            starved((context.pressure)(), context.now.since(self.last_success))
         };
-        todo.push(match figures {
+        match figures {
             Some(figures) => {
                 self.grace_used = true;
-                WatchAction::Starved(figures)
+                actions.push(WatchAction::Starved(figures));
             }
             None => {
                 self.evidence.is_at_fault = true;
-                WatchAction::Unhealthy
+                actions.push(WatchAction::Unhealthy);
             }
-        });
-        todo
+        }
+        actions
     }
 
     fn suspend(&mut self) -> Vec<WatchAction> {
         self.missed = 0;
         self.grace_used = false;
-        let begins = !std::mem::replace(&mut self.suspended, true);
-        if begins { vec![WatchAction::Suspended] } else { Vec::new() }
+        if self.suspended {
+            return Vec::new();
+        }
+        self.suspended = true;
+        vec![WatchAction::Suspended]
     }
 
     fn resume(&mut self) -> Vec<WatchAction> {
-        let ends = std::mem::replace(&mut self.suspended, false);
-        if ends { vec![WatchAction::Resumed] } else { Vec::new() }
+        if !self.suspended {
+            return Vec::new();
+        }
+        self.suspended = false;
+        vec![WatchAction::Resumed]
     }
 
     /// Returns when the check after an unsuccessful one is due.
     fn next_retry_time(&self, now: Time) -> Time {
-        match self.retry_every.filter(|_| self.missed > 0 && !self.grace_used) {
-            Some(interval) => (self.last_start + interval).max(now + Duration::from_millis(1)),
-            None => self.next_check_time(now),
+        if let Some(interval) = self.settings.retry_every
+            && self.missed > 0
+            && !self.grace_used
+        {
+            return (self.last_start + interval).max(now + Duration::from_millis(1));
         }
+        self.next_check_time(now)
     }
 
     fn next_check_time(&self, now: Time) -> Time {
-        self.phase.next(now + Duration::from_millis(1), self.every)
+        self.phase.next(now + Duration::from_millis(1), self.settings.every)
     }
 }
 
@@ -643,24 +686,24 @@ mod tests {
             pressure: &|| IDLE,
         };
         set(&mut moment);
-        let mut todo = watch.handle_due(&moment);
+        let mut actions = watch.handle_due(&moment);
         if watch.timed_out.is_some() {
-            todo.extend(watch.handle_due(&StepContext {
+            actions.extend(watch.handle_due(&StepContext {
                 now: watch.next_due(),
                 late: false,
                 ..moment
             }));
         }
-        if let Some(&WatchAction::StartCheck(n)) = todo.last() {
-            todo.pop();
+        if let Some(&WatchAction::StartCheck(n)) = actions.last() {
+            actions.pop();
             let answer = if bad { Err("refused".to_owned()) } else { Ok(()) };
-            todo.extend(watch.handle_result(n, answer, &moment));
+            actions.extend(watch.handle_result(n, answer, &moment));
         }
-        todo.iter().map(action_name).collect::<Vec<_>>().join(" ")
+        actions.iter().map(action_name).collect::<Vec<_>>().join(" ")
     }
 
-    fn action_name(todo: &WatchAction) -> &'static str {
-        match todo {
+    fn action_name(action: &WatchAction) -> &'static str {
+        match action {
             WatchAction::StartCheck(_) => "ask",
             WatchAction::CancelCheck => "abandon",
             WatchAction::Suspended => "suspended",

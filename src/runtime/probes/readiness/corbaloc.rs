@@ -32,12 +32,12 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let mut why = NotReady::new(format!("{reference}: no address"));
     // Try all addresses concurrently, so that an unresponsive one does not use up the timeout.
     let key = Arc::new(key);
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for address in addresses {
         let key = key.clone();
-        asked.spawn(boxed(async move { locate(&address, &key).await }));
+        requests.spawn(boxed(async move { locate(&address, &key).await }));
     }
-    while let Some(answer) = asked.join_next().await {
+    while let Some(answer) = requests.join_next().await {
         match answer.unwrap_or_else(|error| Err(error.into())) {
             Ok(OBJECT_HERE | OBJECT_FORWARD) => return Ok(()),
             Ok(UNKNOWN_OBJECT) => why = NotReady::new(format!("{reference}: unknown object")),

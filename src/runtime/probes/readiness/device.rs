@@ -68,7 +68,7 @@ async fn follow(
     // Nothing is known about the time before the watch began.
     let mut change = Change::Unknown;
     loop {
-        match (watcher.look(path).await?, known.as_deref()) {
+        match (watcher.inspect(path).await?, known.as_deref()) {
             (Err(_), Some(_)) => return Ok("was removed"),
             (Ok(node), Some(before)) if !change.allows(before, &node) => {
                 return Ok("was replugged");
@@ -146,7 +146,7 @@ impl Watcher {
 
     /// Watches the path as it is now. Returns the identity of the device, or the reason why there
     /// is none.
-    async fn look(&mut self, path: &Path) -> io::Result<Result<String, &'static str>> {
+    async fn inspect(&mut self, path: &Path) -> io::Result<Result<String, &'static str>> {
         let inotify = self.inotify.clone();
         let path = path.to_owned();
         let (names, found) = spawn_blocking(move || {
@@ -188,9 +188,13 @@ impl Watcher {
         if event.mask.intersects(AddWatchFlags::IN_Q_OVERFLOW | AddWatchFlags::IN_UNMOUNT) {
             return Some(Change::Unknown);
         }
-        self.names
+        let is_on_path = self
+            .names
             .iter()
-            .find(|(watch, name)| *watch == event.wd && event.name.as_ref() == Some(name))?;
+            .any(|(watch, name)| *watch == event.wd && event.name.as_ref() == Some(name));
+        if !is_on_path {
+            return None;
+        }
         let is_deletion =
             event.mask.intersects(AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM);
         Some(if is_deletion { Change::Deleted } else { Change::Touched })

@@ -93,12 +93,14 @@ impl FileStamp {
     /// stamp if the file is older than the process, and [`FileStamp::MISSING`] otherwise.
     pub(crate) async fn before(path: &Path, pid: i32) -> FileStamp {
         let stamp = FileStamp::read(path).await;
-        let second =
+        let ticks_per_second =
             sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
-        let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else {
+        let Some(ticks_per_second) = ticks_per_second else { return FileStamp::MISSING };
+        let ticks = clock::started(pid);
+        if ticks == 0 {
             return FileStamp::MISSING;
-        };
-        let age = clock::boottime().since(Time(ticks * 1000 / second));
+        }
+        let age = clock::boottime().since(Time(ticks * 1000 / ticks_per_second));
         let born = Duration::from_millis(clock::wall())
             .saturating_sub(age)
             .saturating_sub(TIMESTAMP_TOLERANCE);
@@ -241,12 +243,13 @@ pub(crate) async fn still_fresh(
     let stamp = stamp.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let written = stamp.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let mut last = last.0.locked();
-    let look = Observation::new(written, Duration::from_millis(clock::wall()), clock::now(), *last);
-    *last = Some(look);
-    if look.age <= max_age {
+    let observation =
+        Observation::new(written, Duration::from_millis(clock::wall()), clock::now(), *last);
+    *last = Some(observation);
+    if observation.age <= max_age {
         return Ok(());
     }
-    Err(NotReady::new(format!("{}: last written {} ago", path.display(), about(look.age))))
+    Err(NotReady::new(format!("{}: last written {} ago", path.display(), about(observation.age))))
 }
 
 #[cfg(test)]
@@ -334,9 +337,10 @@ mod tests {
             (8232, 4695, 135, 60, "not written again since"),
             (4000, 4700, 140, 700, "a copy that has the time of the original"),
         ] {
-            let look = Observation::new(seconds(written), seconds(wall), Time(now * 1000), last);
-            assert_eq!(look.age, seconds(age), "{why}");
-            last = Some(look);
+            let observation =
+                Observation::new(seconds(written), seconds(wall), Time(now * 1000), last);
+            assert_eq!(observation.age, seconds(age), "{why}");
+            last = Some(observation);
         }
     }
 

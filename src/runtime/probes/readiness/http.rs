@@ -45,7 +45,10 @@ pub(crate) async fn has_status(url: &str, status: Option<u16>) -> Result<bool, N
 }
 
 fn is_wanted(got: u16, status: Option<u16>) -> bool {
-    status.map_or((200..400).contains(&got), |status| got == status)
+    match status {
+        Some(wanted) => got == wanted,
+        None => (200..400).contains(&got),
+    }
 }
 
 /// Follows the redirects, and returns the description and the status of the last request.
@@ -65,8 +68,9 @@ async fn final_status(
         let follows = |got| {
             matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3)
         };
-        // Another port may belong to another service.
-        let request = target.request(options, target.host_and_port().1 == first.host_and_port().1);
+        // Another port may belong to another service, which must not get the secret headers.
+        let with_secrets = target.host_and_port().1 == first.host_and_port().1;
+        let request = target.request(options, with_secrets);
         let (got, location) = get(&target, &request, options, follows)
             .await
             .map_err(|error| NotReady::from_io_error(&what, &error))?;
@@ -135,9 +139,8 @@ impl Target {
         let defaults = defaults.into_iter().filter(|(name, _)| options.header(name).is_none());
         let own = options.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let mut request = format!("GET {} HTTP/1.1\r\n", self.path);
-        for (name, value) in
-            defaults.chain(own.filter(|(name, _)| with_secrets || !is_secret_header(name)))
-        {
+        let own = own.filter(|(name, _)| with_secrets || !is_secret_header(name));
+        for (name, value) in defaults.chain(own) {
             request.extend([name, ": ", value, "\r\n"]);
         }
         request + "\r\n"
@@ -170,8 +173,10 @@ impl Target {
         let alias = alias
             .map(|alias| self.split(alias))
             .filter(|(name, _)| name.eq_ignore_ascii_case(host));
+        if next.authority == self.authority {
+            return Some(next);
+        }
         let authority = match alias {
-            _ if next.authority == self.authority => return Some(next),
             Some((_, alias_port)) if alias_port == port => self.authority.clone(),
             Some(_) => format!("{own_host}:{port}"),
             None => return host.eq_ignore_ascii_case(own_host).then_some(next),

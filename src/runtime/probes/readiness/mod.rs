@@ -96,7 +96,8 @@ pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
         Probe::Tcp(address) => Some(address.clone()),
         Probe::Http { url, .. } => http::address(url),
         Probe::Corbaloc(reference) => {
-            corbaloc::parse(reference).filter(|(all, _)| all.len() == 1)?.0.pop()
+            let (mut addresses, _) = corbaloc::parse(reference)?;
+            if addresses.len() == 1 { addresses.pop() } else { None }
         }
         _ => None,
     }
