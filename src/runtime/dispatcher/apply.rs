@@ -24,7 +24,7 @@ use crate::record::format::is_within;
 use crate::runtime::hosts::groups::GroupEvent;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::plans::table::KeyedPlan;
-use crate::runtime::recovery::applied::Source;
+use crate::runtime::recovery::applied::{Applied, Source};
 
 /// A running instance of a template, with its plan under the new template.
 pub(super) struct ReplannedInstance {
@@ -110,20 +110,7 @@ impl Dispatcher {
             Vec::new()
         };
         let waits: Vec<Waits> = waits.into_iter().map(Waits::from).collect();
-        let prospects = match self.engine.foresee(&id, &apply) {
-            Ok(prospects) => prospects,
-            // The cluster decides whether a new group starts here.
-            Err(_) if is_new && plan.failover.is_some() => Vec::new(),
-            Err(_) if is_new => self.engine.foresee_addition(apply.tree),
-            // The group is not active here, so the apply affects no process on this node.
-            Err(_) if self.is_inactive_group(&id) => Vec::new(),
-            Err(kind) => {
-                return Err(Refused::Broken(format!(
-                    "cannot apply {id}: {}; nothing was changed",
-                    kind.clause()
-                )));
-            }
-        };
+        let prospects = self.foresee(&id, &plan, apply, is_new)?;
 
         let mut forecast = self.forecast(&id, &plan, &instances, prospects);
         started_files::add_reason(&mut forecast, &with_other_files);
@@ -141,41 +128,71 @@ impl Dispatcher {
             applied.set_overrides(&source.file, set);
         }
         applied.store_tree(source, &options);
-        applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
-        if has_checked_files {
-            applied.other_files.retain(|path, it| {
-                !is_within(path, &id) || self.live.contains_key(&Gen(it.generation))
-            });
+        self.mark_services(&mut applied, &id, &forecast, has_checked_files);
+        self.mark_reruns(&mut applied, &forecast, &already_run);
+        // supervisord needs no free space for a reload.
+        if self.record.drop_in().is_some() {
+            applied.keep_or_discard()?;
+        } else {
+            applied.keep()?;
         }
+        self.configuration.applied.store(Arc::new(applied));
 
+        self.requests.requester = Some(who);
+        let trials = expected_trials(&plan, is_new, not_run, already_run);
+
+        self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
+        self.step_engine(EngineInput::ExpectTrials(trials));
+        let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
+        self.step_engine(EngineInput::ExpectTrials(Vec::new()));
+        Ok((Reload { forecast, done: Some(done) }, waits))
+    }
+
+    /// Returns the engine's preview of what an apply does to each path of the tree `id`.
+    fn foresee(
+        &self,
+        id: &str,
+        plan: &Plan,
+        apply: Apply,
+        is_new: bool,
+    ) -> Result<Vec<Prospect>, Refused> {
+        match self.engine.foresee(id, &apply) {
+            Ok(prospects) => Ok(prospects),
+            // The cluster decides whether a new group starts here.
+            Err(_) if is_new && plan.failover.is_some() => Ok(Vec::new()),
+            Err(_) if is_new => Ok(self.engine.foresee_addition(apply.tree)),
+            // The group is not active here, so the apply affects no process on this node.
+            Err(_) if self.is_inactive_group(id) => Ok(Vec::new()),
+            Err(kind) => Err(Refused::Broken(format!(
+                "cannot apply {id}: {}; nothing was changed",
+                kind.clause()
+            ))),
+        }
+    }
+
+    /// Notes in `applied` which running services of the tree `id` an apply makes outdated or
+    /// current, and drops the marks of generations that have exited.
+    fn mark_services(
+        &self,
+        applied: &mut Applied,
+        id: &str,
+        forecast: &Forecast,
+        has_checked_files: bool,
+    ) {
+        let is_live = |generation| self.live.contains_key(&Gen(generation));
+        applied.retain_outdated(is_live);
+        if has_checked_files {
+            applied
+                .other_files
+                .retain(|path, files| !is_within(path, id) || is_live(files.generation));
+        }
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
             if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
-                self.mark_outdated(&mut applied, &path.path, path.generation);
+                self.mark_outdated(applied, &path.path, path.generation);
             } else if path.what == What::Stay && self.is_plan_known(path) {
                 applied.mark_current(&path.path, path.generation);
             }
         }
-        self.mark_reruns(&mut applied, &forecast, &already_run);
-        // supervisord needs no free space for a reload.
-        if self.record.drop_in().is_some() { applied.keep_or_discard() } else { applied.keep() }?;
-        self.configuration.applied.store(Arc::new(applied));
-
-        self.requests.requester = Some(who);
-        let started = plan
-            .workers
-            .iter()
-            .filter(|_| is_new && plan.failover.is_none())
-            .map(|worker| (worker.path.clone(), Trial::Next));
-        let not_run = not_run.into_iter().map(|path| (path, Trial::Next));
-        let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
-
-        self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
-        self.step_engine(EngineInput::ExpectTrials(
-            started.chain(not_run).chain(already_run).collect(),
-        ));
-        let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
-        self.step_engine(EngineInput::ExpectTrials(Vec::new()));
-        Ok((Reload { forecast, done: Some(done) }, waits))
     }
 
     /// Returns the digest of replacing the running tree with `new`, or of removing it.
@@ -220,22 +237,15 @@ impl Dispatcher {
         }
 
         let plans = self.configuration.plans.load_full();
-        let now =
-            |old: &Arc<RunningPlan>| if *old.id() == *id { plan.clone() } else { old.clone() };
         let is_new = !plans.iter().any(|old| *old.id() == *id);
-        self.configuration
-            .plans
-            .store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
-        self.configuration.restart_reasons = forecast
-            .paths
-            .iter()
-            .map(|path| {
-                let changed =
-                    path.changed.iter().filter(|changed| changed.change.effect == Effect::Restart);
-                (path.path.clone(), changed.map(|changed| changed.change.key.clone()).collect())
-            })
-            .filter(|(_, keys): &(String, Vec<String>)| !keys.is_empty())
-            .collect();
+        let replace =
+            |old: &Arc<RunningPlan>| if *old.id() == *id { plan.clone() } else { old.clone() };
+        let mut new_plans: Vec<_> = plans.iter().map(replace).collect();
+        if is_new {
+            new_plans.push(plan.clone());
+        }
+        self.configuration.plans.store(Arc::new(new_plans));
+        self.configuration.restart_reasons = restart_reasons(forecast);
 
         let who = self.requests.requester.clone().unwrap_or_default();
         self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
@@ -347,7 +357,8 @@ impl Dispatcher {
             .iter()
             .find(|old| *old.id() == *plan.tree.id)
             .map(|it| it.tree());
-        let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
+        let before = old.as_ref().map(specs).unwrap_or_default();
+        let after = specs(&plan.tree);
         let is_changed = |new: &&WorkerPlan| {
             let entry = self.table.find(&new.path).and_then(|key| self.table.worker(key));
             let specs = before.get(&new.path).zip(after.get(&new.path));
@@ -385,21 +396,17 @@ impl Dispatcher {
         let mut instances = Vec::new();
         for row in self.engine.rows() {
             let path = self.engine.path(row.path);
-            let Some((template, _)) =
-                path.split_once('#').filter(|(path, _)| is_within(path, &plan.tree.id))
-            else {
+            let Some((template, _)) = path.split_once('#') else { continue };
+            if !is_within(template, &plan.tree.id) {
                 continue;
-            };
-            let Some((key, entry)) = row.key.and_then(|key| Some((key, self.table.worker(key)?)))
-            else {
-                continue;
-            };
+            }
+            let Some(key) = row.key else { continue };
+            let Some(entry) = self.table.worker(key) else { continue };
+            let Some(new) = templates.get(template) else { continue };
             // An instance without its own arguments runs the template's plan.
-            let Some(new) =
-                templates.get(template).filter(|_| !self.table.is_key_of_path(template, key))
-            else {
+            if self.table.is_key_of_path(template, key) {
                 continue;
-            };
+            }
             let plan = instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
             let is_corrected = row.state == State::Parked
@@ -426,7 +433,8 @@ impl Dispatcher {
         let old = plans.iter().find(|plan| *plan.id() == *id);
         let head = old.map(|plan| plan.header());
         let old = old.map(|plan| plan.tree());
-        let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
+        let before = old.as_ref().map(specs).unwrap_or_default();
+        let after = specs(&plan.tree);
         let workers: HashMap<&str, &WorkerPlan> =
             plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
         let made: HashMap<&str, &WorkerPlan> =
@@ -478,6 +486,37 @@ impl Dispatcher {
 
         Forecast { tree: id.to_owned(), paths: paths.collect(), digest: None }
     }
+}
+
+/// Returns the paths whose next start belongs to an apply.
+fn expected_trials(
+    plan: &Plan,
+    is_new: bool,
+    not_run: Vec<String>,
+    already_run: Vec<String>,
+) -> Vec<(String, Trial)> {
+    let mut trials = Vec::new();
+    // The cluster decides whether a new group starts here.
+    if is_new && plan.failover.is_none() {
+        trials.extend(plan.workers.iter().map(|worker| (worker.path.clone(), Trial::Next)));
+    }
+    trials.extend(not_run.into_iter().map(|path| (path, Trial::Next)));
+    trials.extend(already_run.into_iter().map(|path| (path, Trial::AlreadyRun)));
+    trials
+}
+
+/// Returns the changed keys that cause a restart, for each path that has such keys.
+fn restart_reasons(forecast: &Forecast) -> HashMap<String, Vec<String>> {
+    let mut reasons = HashMap::new();
+    for path in &forecast.paths {
+        let changes = path.changed.iter().map(|changed| &changed.change);
+        let restarting = changes.filter(|change| change.effect == Effect::Restart);
+        let keys: Vec<String> = restarting.map(|change| change.key.clone()).collect();
+        if !keys.is_empty() {
+            reasons.insert(path.path.clone(), keys);
+        }
+    }
+    reasons
 }
 
 /// The engine's specification of a root or of a child.

@@ -44,7 +44,7 @@ impl Dispatcher {
             }
             ApplyStep::Kill(generation) => self.kill_first(generation),
             ApplyStep::Remove { tree, dry, expected, who, answer } => {
-                drop(answer.send(self.remove_tree(&tree, dry, expected.as_deref(), &who)))
+                let _ = answer.send(self.remove_tree(&tree, dry, expected.as_deref(), &who));
             }
             ApplyStep::Forget { tree, answer } => {
                 let _ = answer.send(self.forget_tree(&tree));
@@ -176,8 +176,12 @@ impl Dispatcher {
         // Only the latest stop of a removed tree matters: it keeps the daemon from exiting.
         let is_removed = |tree: &str| !self.table.is_planned(tree);
         let latest = self.trees.ends.iter().rposition(|(tree, _)| is_removed(tree));
-        let mut at = 0..;
-        self.trees.ends.retain(|(tree, _)| at.next() == latest || !is_removed(tree));
+        let mut at = 0;
+        self.trees.ends.retain(|(tree, _)| {
+            let is_latest = Some(at) == latest;
+            at += 1;
+            is_latest || !is_removed(tree)
+        });
         self.trees.failed_start_status.remove(id);
         self.save_everything();
         self.publish();

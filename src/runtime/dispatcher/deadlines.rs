@@ -52,10 +52,12 @@ impl Pending {
 
         let now = clock::now();
         let wanted = next.map(|next| next.max(now + LEAST_NOTICE));
-        let is_covered =
-            self.announced.zip(next.zip(wanted)).is_some_and(|(announced, (next, wanted))| {
+        let is_covered = match (self.announced, next, wanted) {
+            (Some(announced), Some(next), Some(wanted)) => {
                 now < announced && next <= announced && announced <= wanted + LEAST_NOTICE
-            });
+            }
+            _ => false,
+        };
 
         if !is_covered {
             self.announced = wanted;

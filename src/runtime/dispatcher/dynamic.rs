@@ -76,8 +76,11 @@ impl DynamicChildren {
     }
 
     fn conclude(&mut self, path: &str) {
-        let awaited = self.followed.remove(path).filter(|followed| !followed.progress.is_closed());
-        self.results.extend(awaited);
+        if let Some(followed) = self.followed.remove(path)
+            && !followed.progress.is_closed()
+        {
+            self.results.push(followed);
+        }
     }
 }
 

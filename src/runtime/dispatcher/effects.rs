@@ -3,7 +3,7 @@
 use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Event, Output};
+use woodward_engine::{Effect, Event, Output, PathId};
 
 use super::gates::Ending;
 use super::{Dispatcher, ShutdownState};
@@ -54,16 +54,7 @@ impl Dispatcher {
                 self.record_pending_facts();
             }
             Effect::Open { generation, path } => {
-                // The stop was part of a restart, so a later stop is final.
-                self.trees.starts_after_stop.take_if(|root| *root == path);
-                if !self.engine.path(path).contains('/') && !self.trees.running.contains(&path) {
-                    self.trees.running.push(path);
-                    let row = self.engine.row(path);
-                    let counts = !self.active.contains(&self.engine.path(path));
-                    if counts && row.is_none_or(|row| row.state != State::Up) {
-                        self.trees.not_ready.push(path);
-                    }
-                }
+                self.note_supervisor_start(path);
                 // A supervisor has nothing to start: its cgroup is created with its first process.
                 self.feed_engine(Event::Started { generation });
             }
@@ -79,32 +70,51 @@ impl Dispatcher {
                 }
             }
             Effect::Fact(fact) => self.queue_fact(fact),
-            Effect::TreeEnded { path: id, how } => {
-                self.trees.running.retain(|tree| *tree != id);
-                // Even in a shutdown of the daemon, the exit status of an essential child becomes
-                // the tree's result.
-                let essential = (how == TreeEnd::Stopped
-                    && self.trees.shutdown != ShutdownState::NotRequested)
-                    .then(|| self.engine.essential_exit(id))
-                    .flatten();
-                let how = essential.map_or(how, TreeEnd::Essential);
-                let path = self.engine.path(id);
-                if self.group_ended(&path, how) {
-                    return;
-                }
+            Effect::TreeEnded { path, how } => self.note_tree_end(path, how),
+        }
+    }
 
-                let how = self.resolve_exit_status(id, &path, how);
-                self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
-                // A tree may be stopped and started any number of times, and only its failures add
-                // up.
-                self.trees
-                    .ends
-                    .retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
-                self.trees.ends.push((path.clone(), how));
-                if self.trees.starts_after_stop.take_if(|root| *root == id).is_some() {
-                    self.start_after_stop(&path);
-                }
+    /// Counts a tree as running, if the supervisor at `path` is its root.
+    fn note_supervisor_start(&mut self, path: PathId) {
+        // The stop was part of a restart, so a later stop is final.
+        if self.trees.starts_after_stop == Some(path) {
+            self.trees.starts_after_stop = None;
+        }
+        if !self.engine.path(path).contains('/') && !self.trees.running.contains(&path) {
+            self.trees.running.push(path);
+            let row = self.engine.row(path);
+            let is_failover_group = self.active.contains(&self.engine.path(path));
+            if !is_failover_group && row.is_none_or(|row| row.state != State::Up) {
+                self.trees.not_ready.push(path);
             }
+        }
+    }
+
+    /// Records how the tree with the root `id` has terminated.
+    fn note_tree_end(&mut self, id: PathId, mut how: TreeEnd) {
+        self.trees.running.retain(|tree| *tree != id);
+        // Even in a shutdown of the daemon, the exit status of an essential child becomes
+        // the tree's result.
+        if how == TreeEnd::Stopped
+            && self.trees.shutdown != ShutdownState::NotRequested
+            && let Some(exit) = self.engine.essential_exit(id)
+        {
+            how = TreeEnd::Essential(exit);
+        }
+        let path = self.engine.path(id);
+        if self.group_ended(&path, how) {
+            return;
+        }
+
+        let how = self.resolve_exit_status(id, &path, how);
+        self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
+        // A tree may be stopped and started any number of times, and only its failures add
+        // up.
+        self.trees.ends.retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
+        self.trees.ends.push((path.clone(), how));
+        if self.trees.starts_after_stop == Some(id) {
+            self.trees.starts_after_stop = None;
+            self.start_after_stop(&path);
         }
     }
 }

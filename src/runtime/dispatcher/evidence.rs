@@ -41,12 +41,17 @@ impl Dispatcher {
         let hook = worker.plan().before_kill.as_deref().cloned()?;
 
         let details = live.details_mut();
-        let reason = match ending {
-            _ if details.evidence.has_run || worker.pid().is_none() => return None,
-            _ if details.health_failure.is_some() => "health",
-            _ if self.engine.has_exceeded_runtime_max(generation) => "runtime_max",
-            Ending::Kill if worker.is_asked_to_stop() => "stop_timeout",
-            _ => return None,
+        if details.evidence.has_run || worker.pid().is_none() {
+            return None;
+        }
+        let reason = if details.health_failure.is_some() {
+            "health"
+        } else if self.engine.has_exceeded_runtime_max(generation) {
+            "runtime_max"
+        } else if matches!(ending, Ending::Kill) && worker.is_asked_to_stop() {
+            "stop_timeout"
+        } else {
+            return None;
         };
         details.evidence.has_run = true;
 

@@ -82,6 +82,44 @@ impl Directory {
             .then(|| format!("{node} has not shown yet that it is alive"))
     }
 
+    /// Returns what is known about the life `used` of a provider, and identifies that life if it
+    /// was unknown. Returns `None` if it is too early to tell.
+    fn assess_provider(
+        &self,
+        follower: &Follower,
+        used: &mut ProviderLife,
+    ) -> Option<Assessment<'_>> {
+        let offers = match self.providers.get(&follower.provider) {
+            Some(Offers::Known(offers)) => offers,
+            Some(Offers::Lost(why)) => return Some(Assessment::Unknown(why.clone())),
+            _ if self.is_unavailable => return Some(Assessment::Unknown(WITHOUT_ETCD.to_owned())),
+            Some(Offers::Pending) | None => return None,
+        };
+        // Dependents that an operator has started without etcd take the first life that they learn
+        // of.
+        let current = match newest(offers) {
+            Some((node, offer)) if !used.is_identified() => {
+                ProviderLife { node: node.clone(), life: offer.life.clone(), epoch: offer.epoch }
+            }
+            _ => used.clone(),
+        };
+        let assessment = assess(offers, &current);
+        let doubt = match &assessment {
+            Assessment::Alive(offer) => self.doubt(&follower.provider, &current.node, offer),
+            Assessment::Over(_, node, offer) => self.doubt(&follower.provider, node, offer),
+            Assessment::Unknown(_) => None,
+        };
+        match doubt {
+            // A new daemon keeps what its predecessor knew.
+            Some(_) if follower.lost_since.is_none() => None,
+            Some(why) => Some(Assessment::Unknown(why)),
+            None => {
+                *used = current;
+                Some(assessment)
+            }
+        }
+    }
+
     /// Returns each external child whose dependents are stopping because its provider has ended,
     /// with the path of that provider.
     pub(super) fn ended_providers(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -287,14 +325,21 @@ impl Dispatcher {
 
         let Directory { followers, providers, providing, wanted, .. } = &self.directory;
         let trees = plans.iter().map(|plan| Topic::Dependents(plan.id().to_owned()));
-        let claims = followers.iter().filter(|_| !self.should_exit());
+        let claims = if self.should_exit() {
+            BTreeMap::new()
+        } else {
+            followers
+                .iter()
+                .map(|(path, follower)| {
+                    ((follower.provider.clone(), path.to_string()), follower.claim.clone())
+                })
+                .collect_map()
+        };
         let now = Wanted {
             topics: providers.keys().cloned().map(Topic::Providers).chain(trees).collect(),
             offers: providing.offers(),
             protected: providing.protected_trees().map(str::to_owned).collect(),
-            claims: claims
-                .map(|(path, one)| ((one.provider.clone(), path.to_string()), one.claim.clone()))
-                .collect_map(),
+            claims,
         };
         if *wanted.borrow() != now {
             wanted.send_replace(now);
@@ -424,8 +469,8 @@ impl Dispatcher {
             let restarts = row.is_some_and(|row| {
                 matches!(row.state, State::Waiting | State::Stopping | State::Backoff)
             });
-            let uses =
-                follower.claim.uses.take().or_else(|| self.joined_life(path)).filter(|_| restarts);
+            let last_used = follower.claim.uses.take().or_else(|| self.joined_life(path));
+            let uses = if restarts { last_used } else { None };
             follower.claim = Claim { stopping: uses.is_some(), uses, ..Claim::default() };
             follower.lost_since = None;
             return;
@@ -439,16 +484,17 @@ impl Dispatcher {
                 .as_ref()
                 .is_some_and(|(of, link)| *of == generation && link.change.is_some())
         };
-        match live.notified().and_then(|notified| notified.provider.clone()) {
-            _ if is_over(follower) => {}
-            Some(used) => self.watch_provider(&worker, follower, used),
-            None => self.await_provider(&worker, follower),
+        if !is_over(follower) {
+            match live.notified().and_then(|notified| notified.provider.clone()) {
+                Some(used) => self.watch_provider(&worker, follower, used),
+                None => self.await_provider(&worker, follower),
+            }
         }
 
         let strategy = parent(path).and_then(|above| self.table.supervisor_budget(above)?.strategy);
         let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
         let restarts_siblings = strategy != Some(Strategy::OneForOne) || self.is_followed(path);
-        let uses = used.filter(|_| restarts_siblings).map(|used| (used.node, used.life));
+        let uses = if restarts_siblings { used.map(|used| (used.node, used.life)) } else { None };
         follower.claim =
             Claim { stopping: uses.is_some() && is_over(follower), uses, ..Claim::default() };
     }
@@ -513,9 +559,10 @@ impl Dispatcher {
             )),
             Some(offers) if !self.directory.is_unavailable => {
                 find_ready(offers).and_then(|(node, offer)| {
-                    self.directory
-                        .doubt(&follower.provider, node, offer)
-                        .map_or(Ok((node, offer)), Err)
+                    match self.directory.doubt(&follower.provider, node, offer) {
+                        Some(why) => Err(why),
+                        None => Ok((node, offer)),
+                    }
                 })
             }
             _ => Err(WITHOUT_ETCD.to_owned()),
@@ -553,11 +600,11 @@ impl Dispatcher {
         follower.is_provider_shut_down = stop.is_some_and(|(_, offer)| offer.is_last);
 
         let Some(live) = self.live.get_mut(&worker.generation) else { return };
-        if std::mem::replace(&mut live.details_mut().notified.provider_stopped, is_stopped)
-            == is_stopped
-        {
+        let notified = &mut live.details_mut().notified;
+        if notified.provider_stopped == is_stopped {
             return;
         }
+        notified.provider_stopped = is_stopped;
 
         let path = &worker.child.path;
         if let Some((node, _)) = stop {
@@ -590,43 +637,7 @@ impl Dispatcher {
         mut used: ProviderLife,
     ) {
         let was_identified = used.is_identified();
-        let assessment = match self.directory.providers.get(&follower.provider) {
-            Some(Offers::Known(offers)) => {
-                // Dependents that an operator has started without etcd take the first life that
-                // they learn of.
-                let current = match newest(offers) {
-                    Some((node, offer)) if !used.is_identified() => ProviderLife {
-                        node: node.clone(),
-                        life: offer.life.clone(),
-                        epoch: offer.epoch,
-                    },
-                    _ => used.clone(),
-                };
-                let assessment = assess(offers, &current);
-                let doubt = match &assessment {
-                    Assessment::Alive(offer) => {
-                        self.directory.doubt(&follower.provider, &current.node, offer)
-                    }
-                    Assessment::Over(_, node, offer) => {
-                        self.directory.doubt(&follower.provider, node, offer)
-                    }
-                    Assessment::Unknown(_) => None,
-                };
-
-                match doubt {
-                    // A new daemon keeps what its predecessor knew.
-                    Some(_) if follower.lost_since.is_none() => return,
-                    Some(why) => Assessment::Unknown(why),
-                    None => {
-                        used = current;
-                        assessment
-                    }
-                }
-            }
-            Some(Offers::Lost(why)) => Assessment::Unknown(why.clone()),
-            _ if self.directory.is_unavailable => Assessment::Unknown(WITHOUT_ETCD.to_owned()),
-            Some(Offers::Pending) | None => return,
-        };
+        let Some(assessment) = self.directory.assess_provider(follower, &mut used) else { return };
 
         let path = &worker.child.path;
         let generation = worker.generation;
@@ -714,7 +725,8 @@ impl Dispatcher {
         });
         let notified = &mut live.details_mut().notified;
         let used = Some(used);
-        if (&notified.provider, &notified.status) != (&used, &status)
+        if notified.provider != used
+            || notified.status != status
             || notified.unobserved.as_deref() != lost.as_deref()
         {
             notified.unobserved = lost.as_deref().map(Box::from);
@@ -752,18 +764,22 @@ impl Dispatcher {
     pub(super) fn adopt_external(&mut self, saved: &SavedPath) -> Option<Found> {
         let SavedState::Up { ready } = saved.child.as_ref()?.state else { return None };
         let key = self.table.find(&saved.path)?;
-        self.table
-            .worker(key)?
-            .plan
-            .external()
-            .filter(|_| !self.is_inactive_group(ChildPath::new(&saved.path).tree()))?;
+        let is_external = self.table.worker(key)?.plan.external().is_some();
+        if !is_external || self.is_inactive_group(ChildPath::new(&saved.path).tree()) {
+            return None;
+        }
         let child = self.make_child(&saved.path, key)?;
         let worker =
             WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
         self.register_worker(worker, key, Incident::default());
         self.resume_worker(saved.generation);
-        let fate = if ready { FoundState::Ready } else { FoundState::Started };
-        Some(Found { path: saved.path.clone(), generation: saved.generation, key: None, fate })
+        let state = if ready { FoundState::Ready } else { FoundState::Started };
+        Some(Found {
+            path: saved.path.clone(),
+            generation: saved.generation,
+            key: None,
+            fate: state,
+        })
     }
 }
 

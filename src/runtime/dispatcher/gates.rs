@@ -118,9 +118,10 @@ impl Dispatcher {
     /// Postpones the supervisors above busy services to the end of the longest wait, since those
     /// services may share a supervisor with one whose wait is over or shorter.
     pub(super) fn align_supervisor_deadlines(&mut self) {
-        if !std::mem::take(&mut self.held_stops.has_moved_supervisors) {
+        if !self.held_stops.has_moved_supervisors {
             return;
         }
+        self.held_stops.has_moved_supervisors = false;
 
         let waiting = self.held_stops.at(Gate::Busy);
         let Some(from) = waiting.iter().map(|(_, until)| *until).max() else { return };

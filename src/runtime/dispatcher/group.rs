@@ -94,9 +94,9 @@ impl Dispatcher {
 
     pub(super) fn activate_group(&mut self, group: &Arc<str>, epoch: u64) {
         let tree = self.table.trees().into_iter().find(|tree| *tree.id == **group);
-        let Some(tree) = tree.filter(|_| {
-            self.trees.shutdown == ShutdownState::NotRequested && !self.active.contains(group)
-        }) else {
+        let may_start =
+            self.trees.shutdown == ShutdownState::NotRequested && !self.active.contains(group);
+        let Some(tree) = tree.filter(|_| may_start) else {
             let words = "the daemon is stopping".to_owned();
             return self.groups.report(
                 group,
@@ -203,26 +203,18 @@ impl Dispatcher {
 
     /// Reports a fact to the cluster task if it concerns an active group.
     pub(super) fn report_group_fact(&mut self, fact: &Fact, path: &str) {
-        let Some(group_run) = self.active.0.get_mut(ChildPath::new(path).tree()) else { return };
+        let group = ChildPath::new(path).tree();
+        let Some(group_run) = self.active.0.get_mut(group) else { return };
+        let epoch = group_run.epoch;
         match fact.what {
-            What::Ready if ChildPath::new(path).tree() == path => {
-                self.groups.report(path, group_run.epoch, GroupEvent::Ready)
-            }
-            What::Restart { .. } => {
-                self.groups.report(
-                    ChildPath::new(path).tree(),
-                    group_run.epoch,
-                    GroupEvent::Restarted,
-                );
-            }
-            What::Stuck => {
-                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, GroupEvent::Stuck)
-            }
+            What::Ready if group == path => self.groups.report(group, epoch, GroupEvent::Ready),
+            What::Restart { .. } => self.groups.report(group, epoch, GroupEvent::Restarted),
+            What::Stuck => self.groups.report(group, epoch, GroupEvent::Stuck),
             What::LimitExceeded { .. }
             | What::StartFailed { .. }
             | What::Ended { asked: false, .. } => {
-                if let Some(reason) =
-                    self.annotations.cause(path).filter(|_| ChildPath::new(path).tree() != path)
+                if let Some(reason) = self.annotations.cause(path)
+                    && group != path
                 {
                     group_run.last_failure = format!("{}: {reason}", leaf(path));
                 }
@@ -252,9 +244,8 @@ impl Dispatcher {
     pub(super) fn report_adopted_groups(&mut self) {
         for (group, group_run) in &self.active.0 {
             let root = self.engine.find(group).and_then(|id: PathId| self.engine.row(id));
-            match root.map(|row| row.state) {
-                Some(State::Up) => self.groups.report(group, group_run.epoch, GroupEvent::Ready),
-                _ => continue,
+            if root.is_some_and(|row| row.state == State::Up) {
+                self.groups.report(group, group_run.epoch, GroupEvent::Ready);
             }
         }
     }

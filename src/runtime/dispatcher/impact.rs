@@ -63,8 +63,9 @@ impl Handle {
             // Tokio's pool would panic on a host that has run out of threads, where `why` is needed
             // most.
             let (answer, played) = oneshot::channel();
-            let work: Box<dyn FnOnce() + Send> =
-                Box::new(move || drop(answer.send(play(&engine, clock::now(), id))));
+            let work: Box<dyn FnOnce() + Send> = Box::new(move || {
+                let _ = answer.send(play(&engine, clock::now(), id));
+            });
             std::thread::Builder::new().name("forecast".to_owned()).spawn(work).ok()?;
             played.await.ok()?
         };

@@ -86,7 +86,7 @@ pub(in crate::runtime) enum Input {
     SavedChanged,
     /// The event for a stop that was saved or is no longer saved.
     SavedStop(Box<FactLine>),
-    /// News from the service directory.
+    /// An update from the service directory.
     Directory(Box<crate::runtime::hosts::directory::Update>),
     /// A request to stop all trees in order.
     ShutDown { who: Who },
@@ -241,7 +241,8 @@ impl Inbox {
             | State::Idle(dispatcher) => State::Idle(dispatcher),
             State::Closed => State::Closed,
         };
-        if std::mem::take(&mut queue.needs_another_turn) || again || !queue.inputs.is_empty() {
+        let was_requested = std::mem::take(&mut queue.needs_another_turn);
+        if was_requested || again || !queue.inputs.is_empty() {
             queue.request_turn();
         }
     }

@@ -53,6 +53,7 @@ mod workers;
 
 use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,7 +81,8 @@ use super::status::publish::Publisher;
 use super::supervisord::Supervisord;
 use super::worker::{Child, WorkerContext, WorkerEvent};
 use super::{Ends, Handle, KernelConfig};
-use crate::os::clock;
+use crate::os::process::credentials::CredentialStore;
+use crate::os::{Os, clock};
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::record::events::steady;
@@ -220,36 +222,54 @@ impl DispatcherActor {
 
 /// The engine, and all state that is needed to carry out its effects.
 struct Dispatcher {
+    // The engine, with its inputs and effects.
     engine: Engine,
     inbox: Inbox,
     queues: TurnQueues,
+
+    // What is shared with the workers.
     context: Arc<WorkerContext>,
     tasks: Tasks,
     record: Record,
+
+    // The children and their generations.
     table: WorkerTable,
     children: FastMap<Arc<str>, Arc<Child>>,
     live: FastMap<Gen, LiveGeneration>,
     removed: removed::RemovedChildren,
     dynamic: dynamic::DynamicChildren,
     starts: StartQueue,
+
+    // Requests, and the details that the engine does not keep.
     requests: Requests,
     annotations: Annotations,
+
+    // What outlasts a daemon or a panic.
     saved: Arc<Saved>,
     persistence: Persistence,
     recovery: PanicRecovery,
+
+    // The published view.
     publisher: Publisher,
     last_published: Time,
+
+    // Checks, waits and timers.
     monitor: HealthMonitor,
     busy: busy::BusyServices,
     held_stops: gates::HeldStops,
     jobs: Jobs,
     timer: Timer,
     deadlines: Arc<Deadlines>,
+
+    // Trees, failover groups and other hosts.
     trees: Trees,
     groups: Groups,
     active: ActiveGroups,
     directory: external::Directory,
+
+    // The configuration.
     configuration: Configuration,
+    /// How long a process that is in no plan has to exit after SIGTERM.
     evict_within: Duration,
 }
 
@@ -297,6 +317,24 @@ struct Configuration {
     comparisons: started_files::Comparisons,
 }
 
+/// Posts an event whenever processes remain after an exit that was not requested.
+fn forward_leftovers(os: &Os, inbox: Inbox) {
+    os.on_leftovers(move |generation, processes| {
+        let event = WorkerEvent::Leftovers(processes);
+        inbox.post(Input::WorkerEvent { generation: Gen(generation), event });
+    });
+}
+
+fn open_credentials(os: &Os, run: Option<&Path>) -> CredentialStore {
+    let credentials = CredentialStore::new(run);
+    credentials.remember_installed();
+    // Services that disappeared together with an earlier daemon have left their credentials behind.
+    credentials.retain(|| {
+        os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect()
+    });
+    credentials
+}
+
 impl Dispatcher {
     fn new(me: ActorRef<Turn>, setup: Setup) -> Dispatcher {
         let Setup { handle, config, plans, end } = setup;
@@ -316,13 +354,7 @@ impl Dispatcher {
 
         let mut engine = Engine::new();
         engine.reserve_incidents(Incident(record.last_incident()));
-        let left = inbox.clone();
-        os.on_leftovers(move |generation, who| {
-            left.post(Input::WorkerEvent {
-                generation: Gen(generation),
-                event: WorkerEvent::Leftovers(who),
-            });
-        });
+        forward_leftovers(&os, inbox.clone());
 
         let (state_log, remembered) =
             StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
@@ -335,13 +367,7 @@ impl Dispatcher {
         );
         jobs.follow(&handle.plans.load(), clock::wall);
 
-        let credentials = crate::os::process::credentials::CredentialStore::new(run.as_deref());
-        credentials.remember_installed();
-        // Services that disappeared together with an earlier daemon have left their credentials
-        // behind.
-        credentials.retain(|| {
-            os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect()
-        });
+        let credentials = open_credentials(&os, run.as_deref());
 
         let supervisord = Supervisord::start(os.clone(), record.clone(), handle.plans.clone());
         *handle.supervisord.locked() = Arc::downgrade(&supervisord);
@@ -429,40 +455,12 @@ impl Dispatcher {
         let os = self.context.os.clone();
         let together = os.together();
         let mut left = EFFECTS_PER_TURN;
-        let mut again = false;
-        loop {
-            self.run_effects(&mut left);
-            if left == 0 {
-                again = true;
-                break;
-            }
+        let mut again = self.handle_inputs(&mut left);
 
-            if self.queues.inputs.is_empty() {
-                self.inbox.take_all(&mut self.queues.inputs);
-            }
-            match self.queues.inputs.pop_front() {
-                Some(input) => {
-                    self.commit();
-                    self.handle_input(input);
-                }
-                None if self.engine.next_deadline().is_some_and(|at| at <= clock::now()) => {
-                    self.commit();
-                    self.recovery.current_input = CurrentInput::Deadlines;
-                    self.requests.requester = None;
-                    self.excuse_late_poll();
-                    self.feed_engine(Event::Tick);
-                    self.run_effects(&mut left);
-                    again = !self.queues.effects.is_empty();
-                    break;
-                }
-                None => break,
-            }
-        }
-
-        let any = !self.trees.running.is_empty()
+        let has_trees = !self.trees.running.is_empty()
             || self.has_groups()
-            || self.saved.is_used() && !self.configuration.plans.load().is_empty();
-        let settled = self.queues.effects.is_empty() && any;
+            || (self.saved.is_used() && !self.configuration.plans.load().is_empty());
+        let settled = self.queues.effects.is_empty() && has_trees;
         // Readiness is derived from the state, because a new keeper must be notified even if no
         // tree has just become ready.
         let all_ready = settled && self.trees.not_ready.is_empty() && !self.trees.ready_sent;
@@ -514,6 +512,44 @@ impl Dispatcher {
             self.trees.ready_sent = true;
             self.context.os.notify(&[NotifyState::Ready]);
         }
+        self.send_replies();
+        let publish_at = if defer_publishing { Some(next) } else { self.publisher.deadline() };
+        self.set_timer(now, publish_at);
+        self.finish_if_done();
+        self.queues.shrink();
+        self.inbox.end_turn(again);
+    }
+
+    /// Handles the queued inputs and then the engine's deadlines, within the budget of effects
+    /// `left`. Returns whether another turn is needed for the rest.
+    fn handle_inputs(&mut self, left: &mut usize) -> bool {
+        loop {
+            self.run_effects(left);
+            if *left == 0 {
+                return true;
+            }
+            if self.queues.inputs.is_empty() {
+                self.inbox.take_all(&mut self.queues.inputs);
+            }
+            let Some(input) = self.queues.inputs.pop_front() else { break };
+            self.commit();
+            self.handle_input(input);
+        }
+
+        let is_deadline_due = self.engine.next_deadline().is_some_and(|at| at <= clock::now());
+        if !is_deadline_due {
+            return false;
+        }
+        self.commit();
+        self.recovery.current_input = CurrentInput::Deadlines;
+        self.requests.requester = None;
+        self.excuse_late_poll();
+        self.feed_engine(Event::Tick);
+        self.run_effects(left);
+        !self.queues.effects.is_empty()
+    }
+
+    fn send_replies(&mut self) {
         for (answer, reply) in self.requests.answered.drain(..) {
             // The client may have disconnected.
             match answer {
@@ -525,8 +561,10 @@ impl Dispatcher {
                 }
             }
         }
+    }
 
-        let next = if defer_publishing { Some(next) } else { self.publisher.deadline() };
+    /// Schedules the next turn, and tells the keeper when supervision next has to act.
+    fn set_timer(&mut self, now: Time, publish_at: Option<Time>) {
         let supervision = [
             self.engine.next_deadline(),
             self.monitor.next_due(),
@@ -535,12 +573,8 @@ impl Dispatcher {
         ];
         let supervision = supervision.into_iter().flatten().min();
         self.deadlines.set_supervision(supervision, &self.context.os);
-        let dues = [supervision, self.starts.deadline(now), self.directory.deadline(), next];
+        let dues = [supervision, self.starts.deadline(now), self.directory.deadline(), publish_at];
         self.timer.set(dues.into_iter().flatten().min());
-
-        self.finish_if_done();
-        self.queues.shrink();
-        self.inbox.end_turn(again);
     }
 
     fn handle_input(&mut self, input: Input) {
@@ -563,7 +597,7 @@ impl Dispatcher {
                 let _ = answer.send(Box::new(self.engine.clone()));
             }
             Input::Impact { path, verb, answer } => {
-                drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
+                let _ = answer.send(super::Impact::of(&self.engine, &path, &verb));
             }
             Input::PreviewWait(interruption, answer) => {
                 // The client may have gone away.

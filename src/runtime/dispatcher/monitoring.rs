@@ -34,12 +34,16 @@ fn counts_as_down(row: &Row) -> bool {
 fn previous_run(annotation: Option<&Annotation>) -> PreviousRun {
     let Some(annotation) = annotation else { return PreviousRun::Fine };
 
-    match annotation.cause.as_deref() {
-        // A failure that a dependency explains is not among the failed runs.
-        _ if annotation.failed_runs.is_some() => PreviousRun::Failed,
-        _ if annotation.is_excused => PreviousRun::Excused,
-        Some(Cause::DependencyDown { .. }) => PreviousRun::Excused,
-        _ => PreviousRun::Fine,
+    // A failure that a dependency explains is not among the failed runs.
+    if annotation.failed_runs.is_some() {
+        return PreviousRun::Failed;
+    }
+    let was_dependency_down =
+        matches!(annotation.cause.as_deref(), Some(Cause::DependencyDown { .. }));
+    if annotation.is_excused || was_dependency_down {
+        PreviousRun::Excused
+    } else {
+        PreviousRun::Fine
     }
 }
 
@@ -52,7 +56,7 @@ fn update_memory_watch(live: &mut LiveGeneration, wanted: Option<MemoryMark>) {
     let watch = wanted.map(|mark| MemoryWatch::start(&live.worker, mark));
     let details = live.details_mut();
     details.memory_watch = watch;
-    let reported = details.notified.reported_memory.clone().filter(|_| wanted.is_some());
+    let reported = if wanted.is_some() { details.notified.reported_memory.clone() } else { None };
     if let Some(record) = live.health_record() {
         record.set_above_memory_mark(reported);
     }
@@ -149,14 +153,11 @@ impl Dispatcher {
 
             // A temporary child that is gone must not suspend the health checks of other services
             // for ever.
-            monitor.set_down(
-                id,
-                Some(&row).filter(|row| counts_as_down(row) && !engine.is_dropped(id)),
-            );
+            let is_down = counts_as_down(&row) && !engine.is_dropped(id);
+            monitor.set_down(id, is_down.then_some(&row));
             let worker = row.key.and_then(|key| table.worker(key));
-            let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else {
-                continue;
-            };
+            let Some(worker) = worker else { continue };
+            let Some(live) = live.get_mut(&row.generation) else { continue };
 
             let up = row.state == State::Up;
             if let Some(watched) =
@@ -172,11 +173,11 @@ impl Dispatcher {
                     monitor.inherit_failure(id, since);
                 }
                 let plans = configuration.plans.load();
-                let said = live.notified().and_then(NotifiedState::watchdog);
+                let announced = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
                 let run = (id, row.since, previous_run(annotations.get(&live.worker.child.path)));
                 live.watched =
-                    monitor.start_watch(row.generation, run, &worker.plan, said, secrets);
+                    monitor.start_watch(row.generation, run, &worker.plan, announced, secrets);
                 // A service that an earlier daemon reported as unhealthy stays degraded until a
                 // check succeeds.
                 let reported =
@@ -196,7 +197,8 @@ impl Dispatcher {
                 }
             }
 
-            update_memory_watch(live, worker.plan.probing().memory.filter(|_| up));
+            let memory_mark = if up { worker.plan.probing().memory } else { None };
+            update_memory_watch(live, memory_mark);
         }
 
         for generation in resumed {
@@ -210,17 +212,17 @@ impl Dispatcher {
     }
 
     /// Handles a watchdog message from a service.
-    pub(super) fn handle_watchdog_message(&mut self, generation: Gen, life: WatchdogMessage) {
+    pub(super) fn handle_watchdog_message(&mut self, generation: Gen, message: WatchdogMessage) {
         let Dispatcher {
             engine, monitor, live, table, persistence, configuration, publisher, ..
         } = self;
         let Some(live) = live.get_mut(&generation) else { return };
-        if let WatchdogMessage::Interval(time) = life {
+        if let WatchdogMessage::Interval(time) = message {
             live.details_mut().notified.set_watchdog(time);
             persistence.unsaved_notifications.insert(generation);
         }
 
-        let outcomes = match (&mut live.watched, life) {
+        let outcomes = match (&mut live.watched, message) {
             (Some(watched), WatchdogMessage::Interval(None)) if watched.has_watchdog() => {
                 monitor.stop_watch(generation, watched);
                 if let Some(id) = engine.path_of(generation) {
@@ -230,7 +232,9 @@ impl Dispatcher {
                 live.watched = None;
                 Vec::new()
             }
-            (Some(watched), life) => monitor.handle_watchdog(engine, &live.worker, watched, life),
+            (Some(watched), message) => {
+                monitor.handle_watchdog(engine, &live.worker, watched, message)
+            }
             (None, WatchdogMessage::Trigger) => vec![Outcome::Unhealthy(TRIGGERED.to_owned())],
             // If the service is not up yet, its watch starts when it is.
             (None, WatchdogMessage::Interval(Some(_))) => {
@@ -239,7 +243,7 @@ impl Dispatcher {
                     && let Some(worker) = row.key.and_then(|key| table.worker(key))
                 {
                     let plans = configuration.plans.load();
-                    let said = live.notified().and_then(NotifiedState::watchdog);
+                    let announced = live.notified().and_then(NotifiedState::watchdog);
                     let secrets = secrets(&plans, &live.worker.child.path);
                     let run = (
                         id,
@@ -247,7 +251,7 @@ impl Dispatcher {
                         previous_run(self.annotations.get(&live.worker.child.path)),
                     );
                     live.watched =
-                        monitor.start_watch(generation, run, &worker.plan, said, secrets);
+                        monitor.start_watch(generation, run, &worker.plan, announced, secrets);
                 }
                 Vec::new()
             }
@@ -306,7 +310,8 @@ impl Dispatcher {
         if !watch.is_exceeded() {
             return;
         }
-        if details.notified.reported_memory.replace(reading.clone()).is_none() {
+        let earlier = details.notified.reported_memory.replace(reading.clone());
+        if earlier.is_none() {
             self.record.fact(if reports_only {
                 note("health_failing", format!("its {reading}; it keeps running"))
             } else {
@@ -352,7 +357,8 @@ impl Dispatcher {
         let Some(live) = self.live.get_mut(&generation) else { return };
         let text = format!("its health check failed: {why}; it keeps running");
 
-        if live.details_mut().notified.reported_failure.replace(why).is_none() {
+        let earlier = live.details_mut().notified.reported_failure.replace(why);
+        if earlier.is_none() {
             self.record_health_change(
                 generation,
                 typed::Event::HealthFailing { check: true },

@@ -19,7 +19,9 @@ impl Dispatcher {
     /// in effect, because the new plan does not know the secrets of the old command.
     pub(super) fn mark_outdated(&self, applied: &mut Applied, path: &str, generation: u64) {
         let was_current = !applied.outdated().contains(&(path.to_owned(), generation));
-        if let Some(live) = self.live.get(&Gen(generation)).filter(|_| was_current) {
+        if let Some(live) = self.live.get(&Gen(generation))
+            && was_current
+        {
             let plans = self.configuration.plans.load();
             let command = live.worker.child.plan.command.to_argv();
             applied.remember_command(generation, hide_arguments(secrets(&plans, path), &command));
@@ -54,11 +56,10 @@ impl Dispatcher {
     pub(super) fn resume_rerun(&self, saved: &mut SavedPath) -> bool {
         let is_due =
             self.configuration.applied.load().reruns.get(&saved.path) == Some(&saved.generation.0);
-        let Some(child) =
-            saved.child.as_mut().filter(|child| is_due && child.state == SavedState::Done)
-        else {
+        let Some(child) = &mut saved.child else { return false };
+        if !is_due || child.state != SavedState::Done {
             return false;
-        };
+        }
         child.state = SavedState::Waiting;
         child.wanted = true;
         child.starts = true;

@@ -225,10 +225,11 @@ impl Dispatcher {
                 .record
                 .annotations
                 .extend(self.annotations.take_changed(false));
-            let spoken = std::mem::take(&mut self.persistence.unsaved_notifications);
-            let words =
-                spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
-            self.persistence.uncommitted.record.notified.extend(words);
+            let changed = std::mem::take(&mut self.persistence.unsaved_notifications);
+            let states = changed
+                .iter()
+                .filter_map(|generation| self.live.get(generation)?.notified().cloned());
+            self.persistence.uncommitted.record.notified.extend(states);
         } else {
             self.annotations.discard_changes();
             self.persistence.unsaved_notifications.clear();
@@ -284,7 +285,9 @@ impl Dispatcher {
         }
         let passed = std::mem::take(&mut self.persistence.passed_steps);
         for &(generation, sent) in &passed {
-            if let (Some(live), Some(sent)) = (self.live.get_mut(&generation), sent) {
+            if let Some(live) = self.live.get_mut(&generation)
+                && let Some(sent) = sent
+            {
                 live.stop_sent = Some(sent);
                 self.persistence
                     .uncommitted
@@ -318,7 +321,7 @@ impl Dispatcher {
                 .live
                 .values()
                 .filter_map(LiveGeneration::notified)
-                .filter(|said| said.has_content())
+                .filter(|notified| notified.has_content())
                 .cloned()
                 .collect(),
             operations: Some(self.busy.saved.1.clone())

@@ -156,12 +156,19 @@ impl Dispatcher {
         let epoch = self.groups.epoch(path);
         let down = Offer { epoch, ..Offer::default() };
         let Some(row) = row else {
-            provided.offer = provided.offer.as_ref().map(|_| down);
+            // A path that has never existed on this host has no offer.
+            if provided.offer.is_some() {
+                provided.offer = Some(down);
+            }
             return;
         };
 
-        let before = provided.offer.take().filter(|offer| offer.state != OfferState::Down);
-        let before = before.filter(|_| provided.generation == row.generation);
+        // The earlier offer is taken in any case, but continues only within one generation.
+        let is_same_generation = provided.generation == row.generation;
+        let before = provided
+            .offer
+            .take()
+            .filter(|offer| offer.state != OfferState::Down && is_same_generation);
         provided.generation = row.generation;
         provided.offer = Some(match (row.state, before) {
             (State::Up | State::Done, Some(before)) => Offer { epoch, ..before },
@@ -301,7 +308,8 @@ impl Dispatcher {
         let missing = missing.iter().filter(|(_, hosts)| !hosts.is_empty());
         let missing: Vec<String> =
             missing.map(|(what, hosts)| format!("{what} {}", list_hosts(hosts))).collect();
-        let (silent, late) = (names(&silent), names(&late));
+        let silent = names(&silent);
+        let late = names(&late);
         let (event, text) = if missing.is_empty() {
             (
                 typed::Event::DependentsStopped { silent, late },

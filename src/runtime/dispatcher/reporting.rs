@@ -19,6 +19,7 @@ use crate::record::events::typed::{CauseAndIntent, Marks};
 use crate::record::format::{is_within, span};
 use crate::record::state::Cause;
 use crate::runtime::plans::running_plan::RunningPlan;
+use crate::runtime::plans::table::WorkerEntry;
 use crate::runtime::status::annotations::Circumstances;
 use crate::runtime::status::outage::{Run, Work};
 use crate::runtime::status::rows::RuntimeDetails;
@@ -113,6 +114,10 @@ fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
     }
 }
 
+fn without_secrets(error: StartError, secrets: &[String]) -> StartError {
+    StartError { text: hide(secrets, &error.text), short: hide(secrets, &error.short), ..error }
+}
+
 /// Returns the secrets to mask for the tree that contains `path`.
 pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [String] {
     plans.iter().find(|plan| is_within(path, plan.id())).map_or(&[], |plan| plan.secrets())
@@ -185,13 +190,7 @@ impl Dispatcher {
             self.monitor.suspect_dependencies_of(fact.path);
         }
 
-        let left_behind = match fact.what {
-            What::Ended { .. } | What::StartFailed { .. } => self
-                .live
-                .get_mut(&fact.generation)
-                .and_then(|live| live.details.as_mut()?.leftovers.take()),
-            _ => None,
-        };
+        let left_behind = self.take_leftovers(fact);
 
         let live = self.live.get(&fact.generation);
         let details = live.and_then(|live| live.details.as_ref());
@@ -205,16 +204,16 @@ impl Dispatcher {
 
         let row = self.engine.row(fact.path);
         // A dynamic child has no row when its last facts are recorded.
-        let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);
+        let key = match &row {
+            Some(row) => row.key,
+            None => live.map(|live| live.key),
+        };
         let entry = key.and_then(|key| self.table.worker(key));
 
         let plans = self.configuration.plans.load();
         let secrets = secrets(&plans, &path);
-        let mut error = live.and_then(|live| failure_details(live, fact.what));
-        if let Some(error) = &mut error {
-            error.text = hide(secrets, &error.text);
-            error.short = hide(secrets, &error.short);
-        }
+        let error = live.and_then(|live| failure_details(live, fact.what));
+        let error = error.map(|error| without_secrets(error, secrets));
 
         let mut extras = Extras {
             pid: live.and_then(|live| live.worker.pid()),
@@ -243,12 +242,69 @@ impl Dispatcher {
         }
 
         let engine = &self.engine;
-        let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
-        let mut line = FactLine::of(fact, &scene, &extras);
+        let context = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
+        let line = FactLine::of(fact, &context, &extras);
         self.context.supervisord.observe(&path, fact, &extras);
+        let mut line = self.reword(line, fact, &path, &extras, entry, secrets);
+        if let Some(live) = live {
+            self.note_lost_work(&mut line, fact.what, live, &extras, entry, secrets);
+        }
+        if self.dynamic.is_followed(&path) && line.ends_run() {
+            // A supervisor that is occupied with another child drops a temporary one only later.
+            let is_temporary = entry.is_some_and(|entry| entry.restart == Restart::Temporary);
+            if row.as_ref().is_none_or(|row| is_temporary && row.state == State::Stopping) {
+                line.add_part(Marks { removed: true, ..Marks::default() });
+            }
+        }
 
+        let mut budget = entry.and_then(|entry| entry.limit);
+        if matches!(fact.what, What::LimitExceeded { .. })
+            && budget.is_none()
+            && let Some((above, _)) = line.path.rsplit_once('/')
+        {
+            budget = self.table.supervisor_budget(above);
+        }
+        let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who));
+        if leftovers.as_ref().is_some_and(|fact| fact.has_kind(EventKind::BackgroundKilled)) {
+            self.annotations.mark_daemonized(&line.path);
+        }
+
+        let detail = match fact.what {
+            What::ByApply { .. } => Some(&*line.text),
+            _ => error.as_ref().map(|error| &*error.short),
+        };
+        let run = live.and_then(|live| live.run);
+        let circumstances =
+            Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
+        self.annotations.update(&line.path, fact, &circumstances);
+        if line.is_planned_exit() {
+            self.annotations.excuse_exit(&line.path, *now);
+        }
+        self.finish_event(line, fact, row.as_ref(), *now, leftovers);
+    }
+
+    /// Takes the description of the processes that a generation has left, if the fact is its exit.
+    fn take_leftovers(&mut self, fact: &Fact) -> Option<String> {
+        if !matches!(fact.what, What::Ended { .. } | What::StartFailed { .. }) {
+            return None;
+        }
+        self.live.get_mut(&fact.generation)?.details.as_mut()?.leftovers.take()
+    }
+
+    /// Corrects the text of an event where the dispatcher knows more than the engine.
+    fn reword(
+        &self,
+        mut line: FactLine,
+        fact: &Fact,
+        path: &str,
+        extras: &Extras<'_>,
+        entry: Option<&WorkerEntry>,
+        secrets: &[String],
+    ) -> FactLine {
+        let engine = &self.engine;
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
-        if let Some(who) = extras.who.filter(|who| who.text.is_some())
+        if let Some(who) = extras.who
+            && who.text.is_some()
             && line.has_kind(EventKind::Asked)
             && !line.path.contains('/')
         {
@@ -278,60 +334,53 @@ impl Dispatcher {
             // The text names the probe, which may contain a secret.
             line.text = hide(secrets, &line.text);
         }
+        line
+    }
 
+    /// Marks the event of a generation whose work was cut short, and adds the last output of a
+    /// generation that has failed.
+    fn note_lost_work(
+        &self,
+        line: &mut FactLine,
+        what: What,
+        live: &LiveGeneration,
+        extras: &Extras<'_>,
+        entry: Option<&WorkerEntry>,
+        secrets: &[String],
+    ) {
         // A start that has timed out is killed too, but has no work to lose.
-        let had_work =
-            live.is_some_and(|live| live.run.is_some() || live.worker.is_asked_to_stop());
-        if fact.what == What::Killed && had_work && !extras.is_brutal_kill {
+        let had_work = live.run.is_some() || live.worker.is_asked_to_stop();
+        if what == What::Killed && had_work && !extras.is_brutal_kill {
             line.add_part(Marks { cut_off: true, ..Marks::default() });
         }
-        if let Some(wait) = details.and_then(|it| it.expired_stop_wait).filter(|_| line.ends_run())
+        if let Some(wait) = live.details.as_ref().and_then(|details| details.expired_stop_wait)
+            && line.ends_run()
         {
-            self.record.fact(cut_off_event(&line, wait));
+            self.record.fact(cut_off_event(line, wait));
         }
-
-        let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
-        if let Some(stream) = stream.filter(|_| has_failed) {
-            if let Some(entry) =
-                entry.filter(|it| it.plan.path.is_empty() || !it.arguments.is_empty())
+        if is_failed_exit(live, what)
+            && let Some(stream) = &live.worker.child.stream
+        {
+            if let Some(entry) = entry
+                && (entry.plan.path.is_empty() || !entry.arguments.is_empty())
             {
                 crate::runtime::plans::secrets::remember_dynamic(&entry.plan.to_plan());
             }
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }
+    }
 
-        if self.dynamic.is_followed(&path) && line.ends_run() {
-            // A supervisor that is occupied with another child drops a temporary one only later.
-            let is_temporary = entry.is_some_and(|entry| entry.restart == Restart::Temporary);
-            if row.as_ref().is_none_or(|row| is_temporary && row.state == State::Stopping) {
-                line.add_part(Marks { removed: true, ..Marks::default() });
-            }
-        }
-
-        let mut budget = entry.and_then(|entry| entry.limit);
-        if let (What::LimitExceeded { .. }, None, Some((above, _))) =
-            (fact.what, budget, line.path.rsplit_once('/'))
-        {
-            budget = self.table.supervisor_budget(above);
-        }
-        let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who));
-        if leftovers.as_ref().is_some_and(|fact| fact.has_kind(EventKind::BackgroundKilled)) {
-            self.annotations.mark_daemonized(&line.path);
-        }
-
-        let detail = match fact.what {
-            What::ByApply { .. } => Some(&*line.text),
-            _ => error.as_ref().map(|error| &*error.short),
-        };
-        let run = live.and_then(|live| live.run);
-        let circumstances =
-            Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
-        self.annotations.update(&line.path, fact, &circumstances);
-        if line.is_planned_exit() {
-            self.annotations.excuse_exit(&line.path, *now);
-        }
-        self.dynamic.observe(&line, fact, &self.annotations, *now);
-
+    /// Shows an event to the dynamic children, trees, groups and jobs, and records it with the
+    /// events that follow from it. The annotations must already reflect the fact.
+    fn finish_event(
+        &mut self,
+        mut line: FactLine,
+        fact: &Fact,
+        row: Option<&Row>,
+        now: Time,
+        leftovers: Option<FactLine>,
+    ) {
+        self.dynamic.observe(&line, fact, &self.annotations, now);
         if let What::TreeEnded { .. } = fact.what
             && let Some(cause) = self.annotations.gave_up(&line.path)
         {
@@ -342,18 +391,21 @@ impl Dispatcher {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }
         self.report_group_fact(fact, &line.path);
-        let job_event = self.observe_job(fact.what, &line, row.as_ref());
+        let job_event = self.observe_job(fact.what, &line, row);
 
-        if let Some(time) = self.annotations.time_without_work(&line.path, fact.what, *now) {
+        if let Some(time) = self.annotations.time_without_work(&line.path, fact.what, now) {
             line.add_part(Marks { down_ms: Some(time.as_millis() as u64), ..Marks::default() });
         }
-        if let Some(standing) = self.new_standing(fact.what, &line.path, row.as_ref()) {
+        if let Some(standing) = self.new_standing(fact.what, &line.path, row) {
             line.add_standing(standing);
         }
 
         self.record.fact(line);
-        for fact in leftovers.into_iter().chain(job_event) {
-            self.record.fact(fact);
+        if let Some(event) = leftovers {
+            self.record.fact(event);
+        }
+        if let Some(event) = job_event {
+            self.record.fact(event);
         }
         self.note_for_evidence(fact);
     }

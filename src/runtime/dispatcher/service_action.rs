@@ -97,7 +97,8 @@ impl Dispatcher {
         answer: oneshot::Sender<Result<(), ServiceActionError>>,
     ) -> Result<(), (ServiceActionError, oneshot::Sender<Result<(), ServiceActionError>>)> {
         let owned = || path.to_owned();
-        let verb = if action == ServiceAction::Reload { "reload" } else { "signal" };
+        let is_reload = action == ServiceAction::Reload;
+        let verb = if is_reload { "reload" } else { "signal" };
         let row = self.engine.find(path).and_then(|id| self.engine.row(id));
         let Some(row) = row.filter(|row| row.key.is_some()) else {
             return Err((ServiceActionError::NoWorker(owned()), answer));
@@ -105,14 +106,14 @@ impl Dispatcher {
 
         let plan = row.key.and_then(|key| self.table.worker(key)).map(|entry| &entry.plan);
         let reload = plan.and_then(|plan| plan.reload.clone());
-        if action == ServiceAction::Reload && reload.is_none() {
+        if is_reload && reload.is_none() {
             return Err((ServiceActionError::NoReload(owned()), answer));
         }
         if plan.is_some_and(|plan| plan.task) {
             // A task has no process that could receive the signal.
             return Err((ServiceActionError::NoWorker(owned()), answer));
         }
-        if action == ServiceAction::Reload && row.state == State::Starting {
+        if is_reload && row.state == State::Starting {
             // It may not have installed its signal handler yet, and the signal would kill it.
             return Err((
                 ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() },
@@ -134,7 +135,7 @@ impl Dispatcher {
         let worker = live.worker.clone();
         let record = self.record.clone();
         let by = if who.by.is_empty() { String::new() } else { format!(" by {who}") };
-        let kind = if verb == "reload" { "reloaded" } else { "signalled" };
+        let kind = if is_reload { "reloaded" } else { "signalled" };
         let generation = row.generation.0;
         let fact = {
             let path = owned();
@@ -180,7 +181,7 @@ impl Dispatcher {
         self.context.os.signal(path, generation, Role::Main, number, Scope::Main);
 
         let name = format::signal(number);
-        fact(if verb == "reload" {
+        fact(if is_reload {
             format!("reload requested{by}: {name}")
         } else {
             format!("sent {name}{by}")

@@ -48,8 +48,10 @@ fn will_run(engine: &Engine, table: &WorkerTable, id: PathId) -> bool {
     let is_parked = row.state == State::Parked && !engine.has_failed_trial(id);
     let down =
         is_parked || row.state == State::Done || row.stopped_by_hand || table.has_completed(&row);
+    if down {
+        return false;
+    }
     match row.parent {
-        _ if down => false,
         Some(parent) => will_run(engine, table, parent),
         None => row.state != State::Stopped,
     }

@@ -76,7 +76,8 @@ impl Dispatcher {
 
     fn pause_timeout(&mut self, generation: Gen, since: Time) {
         self.excuse_late_poll();
-        if !std::mem::replace(&mut self.starts.is_backed_up, true) {
+        if !self.starts.is_backed_up {
+            self.starts.is_backed_up = true;
             self.starts.last_poll = clock::now();
         }
         if !self.stop_means_kill(generation) {
@@ -88,7 +89,8 @@ impl Dispatcher {
     pub(super) fn excuse_late_poll(&mut self) {
         if self.starts.is_backed_up {
             let now = clock::now();
-            let gap = now.since(std::mem::replace(&mut self.starts.last_poll, now));
+            let gap = now.since(self.starts.last_poll);
+            self.starts.last_poll = now;
             self.step_engine(EngineInput::ExcuseQueue(gap.saturating_sub(LATE_POLL)));
         }
     }
@@ -116,10 +118,11 @@ impl Dispatcher {
                 self.feed_engine(EngineInput::LeaveQueue(generation));
             }
             self.resume_worker(generation);
-            let worker = self.live.get(&generation).map(|live| &live.worker);
-            self.starts
-                .admitted
-                .extend(worker.filter(|worker| worker.is_about_to_resume()).cloned());
+            if let Some(live) = self.live.get(&generation)
+                && live.worker.is_about_to_resume()
+            {
+                self.starts.admitted.push(live.worker.clone());
+            }
         }
         if self.starts.waiting.is_empty() {
             self.starts.is_backed_up = false;

@@ -118,7 +118,9 @@ impl Dispatcher {
         };
         let mut trials = Vec::new();
         for (path, kept) in paths {
-            trials.extend(kept.trial().map(|trial| (path.clone(), trial)));
+            if let Some(trial) = kept.trial() {
+                trials.push((path.clone(), trial));
+            }
             let mut key = None;
             if kept.is_instance() {
                 match self.recreate_instance(&path, &kept.arguments) {
@@ -202,8 +204,8 @@ impl Dispatcher {
         for path in &saved.paths {
             if let Some(SavedState::Stopping { .. }) = path.child.as_ref().map(|child| child.state)
                 && let Some(live) = self.live.get(&path.generation)
-                && let (FoundState::Ready, Some(time)) =
-                    (live.worker.fate(), live.worker.child.shutdown)
+                && matches!(live.worker.found_state(), FoundState::Ready)
+                && let Some(time) = live.worker.child.shutdown
             {
                 let generation = path.generation;
                 let to = clock::now() + time;
@@ -227,7 +229,7 @@ impl Dispatcher {
         self.engine.reserve_generations(Gen(last));
         keep_unlogged_starts(saved, found.iter().map(|found| (&*found.path, found.generation)));
 
-        let memory: HashMap<&str, &adopt::SavedPath> =
+        let saved_by_path: HashMap<&str, &adopt::SavedPath> =
             saved.paths.iter().map(|path| (path.path.as_str(), path)).collect();
         let mut hooks: BTreeMap<&str, &os::Found> =
             os.found_hooks().map(|hook| (&*hook.path, hook)).collect_map();
@@ -235,7 +237,7 @@ impl Dispatcher {
         let mut mains = Vec::new();
         for main in &found {
             let hook = hooks.remove(&*main.path);
-            let saved = memory.get(&*main.path).copied();
+            let saved = saved_by_path.get(&*main.path).copied();
             if main.ended.is_some()
                 && saved.is_some_and(|saved| is_exit_logged(saved, main.generation))
             {
@@ -249,55 +251,58 @@ impl Dispatcher {
         }
 
         for (path, hook) in hooks {
-            let is_due = |saved: &&adopt::SavedPath| {
-                saved.generation.0 == hook.generation && !is_exit_logged(saved, hook.generation)
-            };
             let needs_no_main =
                 matches!(Hook::of(hook.role), Some(Hook::BeforeStart(_) | Hook::AfterStop(_)));
-            match memory
-                .get(path)
-                .copied()
-                .filter(is_due)
-                .filter(|_| needs_no_main && !self.is_inactive_group(ChildPath::new(path).tree()))
+            if let Some(&saved) = saved_by_path.get(path)
+                && saved.generation.0 == hook.generation
+                && !is_exit_logged(saved, hook.generation)
+                && needs_no_main
+                && !self.is_inactive_group(ChildPath::new(path).tree())
             {
-                Some(saved) => {
-                    mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops))
-                }
-                None => os.discard_hook(path),
+                mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops));
+            } else {
+                os.discard_hook(path);
             }
         }
 
-        // A lazy service that is only listening has no process to find, so it is restored from the
-        // saved state.
+        // External children and lazy services that are only listening have no process to find, so
+        // they are restored from the saved state.
         let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
-        for (path, saved) in memory {
-            if !running.contains(path) {
-                mains.extend(self.adopt_external(saved));
-            }
-
-            let is_up = saved
-                .child
-                .as_ref()
-                .is_some_and(|child| child.state == (SavedState::Up { ready: true }));
-            if !is_up || running.contains(path) {
+        for (path, saved) in saved_by_path {
+            if running.contains(path) {
                 continue;
             }
-            let Some(key) = self.table.find(path) else { continue };
-            if self.table.worker(key).is_none_or(|worker| !worker.plan.lazy) {
-                continue;
+            if let Some(found) = self.adopt_external(saved) {
+                mains.push(found);
             }
-
-            if let Some(child) = self.make_child(path, key) {
-                let worker =
-                    WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
-                self.register_worker(worker, key, Incident::default());
-                self.resume_worker(saved.generation);
-                let path = path.to_owned();
-                let generation = saved.generation;
-                mains.push(adopt::Found { path, generation, key: None, fate: FoundState::Ready });
+            if let Some(found) = self.adopt_listening(saved) {
+                mains.push(found);
             }
         }
         mains
+    }
+
+    /// Restores the generation of a lazy service that is waiting for a connection.
+    fn adopt_listening(&mut self, saved: &adopt::SavedPath) -> Option<adopt::Found> {
+        let is_up = saved.child.as_ref()?.state == SavedState::Up { ready: true };
+        if !is_up {
+            return None;
+        }
+        let key = self.table.find(&saved.path)?;
+        if !self.table.worker(key)?.plan.lazy {
+            return None;
+        }
+        let child = self.make_child(&saved.path, key)?;
+        let generation = saved.generation;
+        let worker = WorkerState::adopted_listening(self.context.clone(), child, generation);
+        self.register_worker(worker, key, Incident::default());
+        self.resume_worker(generation);
+        Some(adopt::Found {
+            path: saved.path.clone(),
+            generation,
+            key: None,
+            fate: FoundState::Ready,
+        })
     }
 
     /// Reopens the output of services that are down, so that an operator can still read their last
@@ -366,7 +371,7 @@ impl Dispatcher {
             self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
 
-        let mut fate = FoundState::Ready;
+        let mut state = FoundState::Ready;
         if let Some(key) = former.or(planned)
             && let Some(child) = self.make_child(&path, key)
         {
@@ -379,7 +384,7 @@ impl Dispatcher {
                 }
             };
             if !is_ready {
-                fate = if adoption.main.is_none() && !child.plan.lazy {
+                state = if adoption.main.is_none() && !child.plan.lazy {
                     FoundState::Starting
                 } else {
                     FoundState::Started
@@ -388,13 +393,15 @@ impl Dispatcher {
 
             let worker = WorkerState::adopted(self.context.clone(), child, &adoption, is_ready);
             self.register_worker(worker, key, Incident::default());
-            self.live.entry(generation).and_modify(|live| live.stop_sent = adoption.stop_sent);
+            if let Some(live) = self.live.get_mut(&generation) {
+                live.stop_sent = adoption.stop_sent;
+            }
             self.resume_worker(generation);
         } else {
             self.context.os.discard_hook(&path);
         }
 
-        adopt::Found { path, generation, key: former, fate }
+        adopt::Found { path, generation, key: former, fate: state }
     }
 
     /// Stops a process that is in no plan: with SIGTERM, and with SIGKILL after a timeout.
@@ -403,14 +410,14 @@ impl Dispatcher {
         let generation = generation.0;
         let os = self.context.os.clone();
 
-        let (tell, mut gone) = oneshot::channel();
-        let mut tell = Some(tell);
+        let (sender, mut gone) = oneshot::channel();
+        let mut sender = Some(sender);
         let sink = move |event| {
             if let ProcessEvent::Emptied = event
-                && let Some(tell) = tell.take()
+                && let Some(sender) = sender.take()
             {
                 // The task below holds the receiver for as long as the runtime exists.
-                let _ = tell.send(());
+                let _ = sender.send(());
             }
         };
 
@@ -524,10 +531,10 @@ impl Dispatcher {
 
         let found = |(&generation, live): (&Gen, &super::LiveGeneration)| {
             let path = live.worker.child.path.to_string();
-            let fate = live.worker.fate();
+            let state = live.worker.found_state();
             // Restoring the state has given the instances new keys.
             let key = (!path.contains('#')).then_some(live.key);
-            adopt::Found { path, generation, key, fate }
+            adopt::Found { path, generation, key, fate: state }
         };
         let found = self.live.iter().map(found).collect();
         self.add_all_trees(&saved, found);

@@ -51,10 +51,11 @@ impl Timer {
                 (None, None) => true,
                 _ => false,
             };
-            if !rings_first {
-                *at = next;
+            if rings_first {
+                return false;
             }
-            !rings_first
+            *at = next;
+            true
         });
     }
 }

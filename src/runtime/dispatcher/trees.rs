@@ -100,10 +100,13 @@ impl Dispatcher {
     /// keeps running after a manual stop, or if it has failover groups, because those trees can
     /// be started again. A shutdown overrides that.
     pub(super) fn should_exit(&self) -> bool {
-        let by_hand = |(_, how): &(String, TreeEnd)| *how == TreeEnd::Stopped;
-        let over = self.trees.ends.last().is_some_and(|end| !by_hand(end)) && !self.has_groups();
-        let stays = self.trees.shutdown == ShutdownState::NotRequested && !over;
-        self.trees.running.is_empty() && !stays && self.queues.effects.is_empty()
+        let has_ended_by_itself =
+            self.trees.ends.last().is_some_and(|(_, how)| *how != TreeEnd::Stopped);
+        let is_final = has_ended_by_itself && !self.has_groups();
+        let is_shutting_down = self.trees.shutdown != ShutdownState::NotRequested;
+        self.trees.running.is_empty()
+            && (is_shutting_down || is_final)
+            && self.queues.effects.is_empty()
     }
 
     pub(super) fn finish_if_done(&mut self) {

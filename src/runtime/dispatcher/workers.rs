@@ -158,8 +158,8 @@ impl Dispatcher {
     fn shared_child(&mut self, id: PathId, key: Key) -> Option<Arc<Child>> {
         let path = self.engine.path(id);
         let planned = self.table.worker(key).map(|entry| &entry.plan);
-        if let Some(child) =
-            self.children.get(&*path).filter(|child| planned.is_some_and(|p| p.ptr_eq(&child.plan)))
+        if let Some(child) = self.children.get(&*path)
+            && planned.is_some_and(|planned| planned.ptr_eq(&child.plan))
         {
             return Some(child.clone());
         }
@@ -278,7 +278,7 @@ impl Dispatcher {
                 self.notification_changed(generation);
             }
             WorkerEvent::Leftovers(who) => live.details_mut().leftovers = Some(who),
-            WorkerEvent::Watchdog(life) => self.handle_watchdog_message(generation, life),
+            WorkerEvent::Watchdog(message) => self.handle_watchdog_message(generation, message),
             WorkerEvent::HealthCheckResult(n, answer) => {
                 self.handle_check_result(generation, n, answer)
             }
@@ -333,10 +333,10 @@ impl Dispatcher {
     /// Gives the `after_stop` hooks of a stopped service their own time, however much the service
     /// has used.
     fn allow_after_stop(&mut self, generation: Gen) {
-        let Some(live) = self.live.get(&generation).filter(|_| !self.stop_means_kill(generation))
-        else {
+        let Some(live) = self.live.get(&generation) else { return };
+        if self.stop_means_kill(generation) {
             return;
-        };
+        }
         let limit = self.engine.cleanup_limit(generation).map(|limit| limit.max(HOOK_MARGIN));
         let time = live.worker.limit_after_stop(limit).unwrap_or(NO_TIMEOUT);
 

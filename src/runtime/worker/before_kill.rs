@@ -69,7 +69,7 @@ impl WorkerState {
         let writer = Arc::new(OwnedFd::from(writer));
         // The receiver is gone after the timeout.
         self.launch_helper(number, &hook.command, variables, Some(writer), move |event| {
-            drop(sender.send(event))
+            let _ = sender.send(event);
         });
 
         let timeout = tokio::time::sleep(hook.within);

@@ -94,12 +94,14 @@ impl Execution {
         let (sender, events) = mpsc::unbounded_channel();
         let number = worker.next_helper();
         // The receiver is gone if the command has outlived its SIGKILL.
-        let sink = move |event| drop(sender.send(event));
+        let sink = move |event| {
+            let _ = sender.send(event);
+        };
         let mut launch =
             worker.helper_launch(number, &command, worker.main_pid_variable(), Some(output), sink);
         launch.descriptors.extend(descriptors);
-        if let Some(term) =
-            terminal.and_then(|terminal| terminal.term).filter(|term| !term.contains('\0'))
+        if let Some(term) = terminal.and_then(|terminal| terminal.term)
+            && !term.contains('\0')
         {
             let environment = Arc::make_mut(&mut Arc::make_mut(&mut launch.program).environment);
             environment.retain(|(name, _)| name != "TERM");

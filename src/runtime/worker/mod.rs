@@ -135,7 +135,7 @@ pub(super) enum WorkerEvent {
     HealthCheckResult(u32, Result<(), NotReady>),
     /// The memory in use, in bytes, or `None` if the service has no process to measure.
     Memory(Option<u64>),
-    /// News about the device of an external child.
+    /// An event about the device of an external child.
     Device(super::probes::readiness::device::DeviceEvent),
 }
 

@@ -142,8 +142,9 @@ pub(in crate::runtime) async fn probe_health(
 
 /// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
 async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Result<(), NotReady> {
-    if let (Probe::Tcp(address), Some(container), Some(wrapper)) =
-        (probe.kind, &worker.child.plan.container, worker.pid())
+    if let Probe::Tcp(address) = probe.kind
+        && let Some(container) = &worker.child.plan.container
+        && let Some(wrapper) = worker.pid()
         && let Some(port) = container.port_behind(address)
     {
         return readiness::published_port(address, wrapper, port).await;
@@ -256,10 +257,8 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
     })?;
     let number = worker.next_helper();
     worker.probe_requested(number);
-    let Err(mut failure) = output
-        .read_until(run(worker, number, command, worker.main_pid_variable(), Some(writer)))
-        .await
-    else {
+    let running = run(worker, number, command, worker.main_pid_variable(), Some(writer));
+    let Err(mut failure) = output.read_until(running).await else {
         output.discard();
         return Ok(());
     };

@@ -24,12 +24,17 @@ fn advance(
     bounds: [Option<Duration>; 2],
     now: Time,
 ) -> Option<Time> {
-    let continued = spells.iter_mut().zip(bounds).filter_map(|(since, bound)| {
-        *since = bound.map(|_| since.unwrap_or(now.0));
-        Some(Time((*since)?) + bound?.saturating_mul(OVERDUE_FACTOR))
-    });
-
-    continued.min()
+    let mut first_overdue: Option<Time> = None;
+    for (since, bound) in spells.iter_mut().zip(bounds) {
+        let Some(bound) = bound else {
+            *since = None;
+            continue;
+        };
+        let since = Time(*since.get_or_insert(now.0));
+        let overdue = since + bound.saturating_mul(OVERDUE_FACTOR);
+        first_overdue = Some(first_overdue.map_or(overdue, |first| first.min(overdue)));
+    }
+    first_overdue
 }
 
 impl Dispatcher {
@@ -46,8 +51,8 @@ impl Dispatcher {
 
             let mut spells = live.notified().map(|notified| notified.spells).unwrap_or_default();
             let overdue_from = advance(&mut spells, bounds, now);
-            let has_moved =
-                std::mem::replace(&mut watched.overdue_from, overdue_from) != overdue_from;
+            let has_moved = watched.overdue_from != overdue_from;
+            watched.overdue_from = overdue_from;
             if has_moved || live.notified().is_some_and(|notified| notified.spells != spells) {
                 live.details_mut().notified.spells = spells;
                 self.notification_changed(generation);
@@ -70,7 +75,7 @@ impl Dispatcher {
 
         let is_busy = self.busy.is_busy(generation) && watched.error.is_none();
         let is_drained = self.busy.drains.contains_key(&generation);
-        if !is_busy && !is_drained || is_held(&self.engine, path) {
+        if (!is_busy && !is_drained) || is_held(&self.engine, path) {
             return Some([None; 2]);
         }
 

@@ -32,14 +32,14 @@ impl Dispatcher {
         let mut wanted = BTreeSet::new();
         let mut in_use = BTreeSet::new();
 
-        for planned in &self.busy.operations {
+        for pending in &self.busy.operations {
             let protected =
-                planned.protected.iter().filter_map(|it| Some((*it, self.busy.services.get(it)?)));
+                pending.protected.iter().filter_map(|it| Some((*it, self.busy.services.get(it)?)));
             let drainable: Vec<_> =
                 protected.filter(|(_, watched)| watched.busy.drain.is_some()).collect();
-            let is_ordered = !drainable.is_empty() && !planned.is_hurried;
+            let is_ordered = !drainable.is_empty() && !pending.is_hurried;
             let needed =
-                if is_ordered { self.needed_by_work(planned, now) } else { Needed::default() };
+                if is_ordered { self.needed_by_work(pending, now) } else { Needed::default() };
 
             for (generation, watched) in drainable {
                 let is_drained = self.busy.drains.contains_key(&generation);
@@ -47,22 +47,22 @@ impl Dispatcher {
                     needed.by_busy.contains(it) || !is_drained && needed.by_unconfirmed.contains(it)
                 });
                 if is_needed {
-                    in_use.insert(generation)
+                    in_use.insert(generation);
                 } else {
-                    wanted.insert(generation)
-                };
+                    wanted.insert(generation);
+                }
             }
         }
 
         &wanted - &in_use
     }
 
-    fn needed_by_work(&self, planned: &PendingOperation, now: Time) -> Needed {
+    fn needed_by_work(&self, pending: &PendingOperation, now: Time) -> Needed {
         let mut needed = Needed::default();
 
-        for &generation in &planned.protected {
+        for &generation in &pending.protected {
             let Some(service) = self.busy_service(generation) else { continue };
-            if !planned.wait.may_be_working(now, &service) {
+            if !pending.wait.may_be_working(now, &service) {
                 continue;
             }
             let dependencies = self.dependencies_of(&service.path);
@@ -72,7 +72,10 @@ impl Dispatcher {
             let lacks_answer = !service.is_busy && self.busy.settled_at(generation).is_some();
             let prober =
                 self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
-            if let Some(prober) = prober.filter(|_| lacks_answer && !dependencies.is_empty()) {
+            if let Some(prober) = prober
+                && lacks_answer
+                && !dependencies.is_empty()
+            {
                 prober.probe_now();
             }
             let paths =
@@ -80,17 +83,21 @@ impl Dispatcher {
             paths.extend(dependencies);
         }
 
+        if pending.remote.is_empty() {
+            return needed;
+        }
+
+        // Work on other hosts depends on the providers for which the operation waits.
         let is_busy_elsewhere =
-            planned.remote.iter().any(|service| service.reason != WaitReason::Probing);
+            pending.remote.iter().any(|service| service.reason != WaitReason::Probing);
         let paths =
             if is_busy_elsewhere { &mut needed.by_busy } else { &mut needed.by_unconfirmed };
-        let providers =
-            self.directory.providing.paths.iter().filter(|_| !planned.remote.is_empty());
-        for (path, _) in providers.filter(|(path, it)| {
-            self.stops_provider(planned, path) && !it.order.awaited(&planned.id).is_empty()
-        }) {
-            paths.extend(self.dependencies_of(path));
-            paths.insert(path.to_string());
+        for (path, provided) in &self.directory.providing.paths {
+            if self.stops_provider(pending, path) && !provided.order.awaited(&pending.id).is_empty()
+            {
+                paths.extend(self.dependencies_of(path));
+                paths.insert(path.to_string());
+            }
         }
         needed
     }
@@ -103,13 +110,16 @@ impl Dispatcher {
     /// Returns the running dependencies of a generation that are being stopped by the operations
     /// that protect it.
     pub(super) fn stopping_dependencies(&self, generation: Gen) -> Vec<String> {
-        let has_begun = |planned: &&PendingOperation| {
-            planned.proceeding.is_some() || planned.proceeds_elsewhere()
+        let has_begun = |pending: &&PendingOperation| {
+            pending.proceeding.is_some() || pending.proceeds_elsewhere()
         };
         let operations =
             self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
-        let mut stops = operations.filter(has_begun).flat_map(|planned| &planned.stops).peekable();
-        let Some(live) = stops.peek().and(self.live.get(&generation)) else { return Vec::new() };
+        let mut stops = operations.filter(has_begun).flat_map(|pending| &pending.stops).peekable();
+        if stops.peek().is_none() {
+            return Vec::new();
+        }
+        let Some(live) = self.live.get(&generation) else { return Vec::new() };
 
         let dependencies = self.dependencies_of(&live.worker.child.path);
         let is_dependency = |path: &&String| {
@@ -126,7 +136,10 @@ impl Dispatcher {
         generation: Gen,
         stopped: &BTreeSet<String>,
     ) -> Option<String> {
-        let live = stopped.first().and(self.live.get(&generation))?;
+        if stopped.is_empty() {
+            return None;
+        }
+        let live = self.live.get(&generation)?;
         // An apply may have changed the dependencies since the stop.
         let dependencies = self.dependencies_of(&live.worker.child.path);
 

@@ -95,7 +95,7 @@ impl Dispatcher {
         // Within an operation, the order of the drains may need the service to work until its
         // dependency stops.
         let is_protected =
-            self.busy.operations.iter().any(|planned| planned.protected.contains(&generation));
+            self.busy.operations.iter().any(|pending| pending.protected.contains(&generation));
         let missing =
             missing.filter(|path| !is_protected || !self.is_in_state(path, &[State::Stopping]));
 
@@ -117,8 +117,11 @@ impl Dispatcher {
         let Some(drained) = self.busy.drains.get_mut(&generation) else { return };
         let busy = self.busy.services.get(&generation).map(|watched| &watched.busy);
 
-        drained.saved.resume =
-            busy.and_then(|busy| busy.resume.clone()).or(drained.saved.resume.take());
+        // An apply may have removed `resume` from the plan, and the saved command is then still
+        // needed.
+        if let Some(resume) = busy.and_then(|busy| busy.resume.clone()) {
+            drained.saved.resume = Some(resume);
+        }
         let arguments = match command {
             Command::Drain => busy.and_then(|busy| busy.drain.clone()),
             Command::Resume => drained.saved.resume.clone(),
@@ -153,7 +156,7 @@ impl Dispatcher {
         let result = result.map_err(|why| self.without_secrets(generation, &why));
         let Some(drained) = self.busy.drains.get_mut(&generation) else { return };
         let Some(command) = drained.state.finish(clock::now(), result.is_ok()) else { return };
-        drop(drained.task.take());
+        drained.task = None;
 
         // A command that keeps failing is recorded only once.
         let event = match (command, result) {
@@ -166,11 +169,9 @@ impl Dispatcher {
             }
             (Command::Drain, Err(why)) => {
                 let text = format!("cannot drain it: {why}");
-                drained
-                    .drain_error
-                    .replace(why)
-                    .is_none()
-                    .then_some((EventKind::BusyDrainFailed, text))
+                let is_first = drained.drain_error.is_none();
+                drained.drain_error = Some(why);
+                is_first.then_some((EventKind::BusyDrainFailed, text))
             }
             (Command::Resume, Ok(())) => {
                 self.busy.drains.remove(&generation);
@@ -179,24 +180,21 @@ impl Dispatcher {
             }
             (Command::Resume, Err(why)) => {
                 let text = format!("cannot resume it, so it stays drained: {why}");
-                drained
-                    .saved
-                    .resume_error
-                    .replace(why)
-                    .is_none()
-                    .then_some((EventKind::BusyResumeFailed, text))
+                let is_first = drained.saved.resume_error.is_none();
+                drained.saved.resume_error = Some(why);
+                is_first.then_some((EventKind::BusyResumeFailed, text))
             }
         };
         self.save_drain(generation);
 
         let Some((kind, text)) = event else { return };
-        if let (EventKind::BusyDrainFailed, Some(watched)) =
-            (kind, self.busy.services.get(&generation))
+        if kind == EventKind::BusyDrainFailed
+            && let Some(watched) = self.busy.services.get(&generation)
         {
-            for planned in
+            for pending in
                 self.busy.operations.iter().filter(|it| it.protected.contains(&generation))
             {
-                planned.report(&watched.path, generation.0, Event::Plain(kind), text.clone());
+                pending.report(&watched.path, generation.0, Event::Plain(kind), text.clone());
             }
         }
         self.record_about(generation, kind, text);

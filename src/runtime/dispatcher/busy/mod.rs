@@ -17,7 +17,7 @@ mod drain_order;
 mod drains;
 mod operations;
 mod peers;
-mod planned;
+mod pending;
 mod requests;
 mod services;
 mod signals;
@@ -34,8 +34,8 @@ use crate::plan::Probe;
 use crate::record::state::Delayed;
 use crate::record::waits::OpenWait;
 use crate::runtime::probes::busy::{Operation, SavedOperations, SavedWait};
-use planned::Owner;
-pub(super) use planned::PendingOperation;
+use pending::Owner;
+pub(super) use pending::PendingOperation;
 
 /// How many finished waits are kept for clients that reconnect.
 const KEPT_WAITS: usize = 16;
@@ -87,7 +87,7 @@ impl BusyServices {
         let open = self
             .operations
             .iter()
-            .filter(|planned| planned.was_delayed)
+            .filter(|pending| pending.was_delayed)
             .map(PendingOperation::describe);
         let all: Vec<OpenWait> = open.chain(self.ended.iter().cloned()).collect();
 
@@ -122,7 +122,8 @@ impl Dispatcher {
         self.show_busy(&delays);
         self.measure_spells(now);
 
-        if std::mem::take(&mut self.busy.has_changes) {
+        if self.busy.has_changes {
+            self.busy.has_changes = false;
             self.save_operations();
             self.busy.publish();
         }
@@ -135,15 +136,15 @@ impl Dispatcher {
         let mut waiting = Vec::new();
         let mut others = SavedOperations { ended: busy.ended.clone(), under_way: Vec::new() };
         // A waiting shutdown ends with its daemon, and earlier releases could not read it.
-        for planned in
+        for pending in
             busy.operations.iter().filter(|it| it.interruption.operation != Operation::Shutdown)
         {
-            if planned.proceeding.is_some() || matches!(planned.owner, Owner::Peer) {
-                others.under_way.push(planned.to_saved());
-            } else if planned.was_delayed {
+            if pending.proceeding.is_some() || matches!(pending.owner, Owner::Peer) {
+                others.under_way.push(pending.to_saved());
+            } else if pending.was_delayed {
                 // The client of any other operation has no ID to reconnect with, and reports a
                 // failure.
-                waiting.push(planned.to_saved());
+                waiting.push(pending.to_saved());
             }
         }
 

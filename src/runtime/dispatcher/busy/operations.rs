@@ -40,40 +40,40 @@ const QUICK_DRAIN: Duration = Duration::from_secs(1);
 
 impl Dispatcher {
     pub(super) fn advance_operations(&mut self, now: Time) {
-        for mut planned in std::mem::take(&mut self.busy.operations) {
-            planned.awaited.clear();
-            planned.remote.clear();
-            if let Owner::PreviousDaemon(until) | Owner::Engine(until) = planned.owner
+        for mut pending in std::mem::take(&mut self.busy.operations) {
+            pending.awaited.clear();
+            pending.remote.clear();
+            if let Owner::PreviousDaemon(until) | Owner::Engine(until) = pending.owner
                 && now < until
             {
                 self.busy.wake_at(until);
             }
 
-            if planned.proceeding.is_some() {
-                if !self.continue_proceeding(&mut planned, now) {
-                    self.finish_operation(&planned);
+            if pending.proceeding.is_some() {
+                if !self.continue_proceeding(&mut pending, now) {
+                    self.finish_operation(&pending);
                     continue;
                 }
-                if !planned.is_hurried {
-                    self.await_other_hosts(&mut planned, now);
+                if !pending.is_hurried {
+                    self.await_other_hosts(&mut pending, now);
                 }
-            } else if let Some(why) = self.reason_to_cancel(&planned, now) {
-                self.cancel_operation(&planned, why);
+            } else if let Some(why) = self.reason_to_cancel(&pending, now) {
+                self.cancel_operation(&pending, why);
                 // The rolling restart itself goes on without this step, so it must not be listed as
                 // cancelled.
-                if let Operation::Roll(_) = planned.interruption.operation {
-                    self.busy.ended.retain(|wait| wait.id != planned.id);
+                if let Operation::Roll(_) = pending.interruption.operation {
+                    self.busy.ended.retain(|wait| wait.id != pending.id);
                 }
                 continue;
-            } else if self.may_proceed(&mut planned, now) {
-                self.proceed(&mut planned, now);
+            } else if self.may_proceed(&mut pending, now) {
+                self.proceed(&mut pending, now);
             }
-            self.busy.operations.push(planned);
+            self.busy.operations.push(pending);
         }
     }
 
-    fn reason_to_cancel(&self, planned: &PendingOperation, now: Time) -> Option<Cancellation> {
-        let why = match (&planned.owner, &planned.interruption.operation) {
+    fn reason_to_cancel(&self, pending: &PendingOperation, now: Time) -> Option<Cancellation> {
+        let why = match (&pending.owner, &pending.interruption.operation) {
             (Owner::Peer, _) => None,
             _ if self.trees.shutdown != ShutdownState::NotRequested => {
                 return Some(Cancellation::Stopping);
@@ -99,95 +99,94 @@ impl Dispatcher {
     /// Reports that an operation does not take place. The caller has removed it.
     pub(super) fn cancel_operation(
         &mut self,
-        planned: &PendingOperation,
+        pending: &PendingOperation,
         cancellation: Cancellation,
     ) {
         let why = &cancellation.to_string();
-        if planned.was_delayed {
-            self.record.fact(cancelled(&planned.id, &planned.interruption, why));
+        if pending.was_delayed {
+            self.record.fact(cancelled(&pending.id, &pending.interruption, why));
         }
-        planned.send(Update::Over(Err(cancellation)));
-        self.remember(planned, Some(why));
+        pending.send(Update::Over(Err(cancellation)));
+        self.remember(pending, Some(why));
     }
 
-    fn finish_operation(&mut self, planned: &PendingOperation) {
-        let is_refused = planned.interruption.operation.is_command() && !self.has_begun(planned);
+    fn finish_operation(&mut self, pending: &PendingOperation) {
+        let is_refused = pending.interruption.operation.is_command() && !self.has_begun(pending);
         self.remember(
-            planned,
+            pending,
             is_refused.then_some("its supervisor did not carry it out after the wait"),
         );
     }
 
     /// Keeps the end of an operation for a client that reconnects.
-    fn remember(&mut self, planned: &PendingOperation, error: Option<&str>) {
+    fn remember(&mut self, pending: &PendingOperation, error: Option<&str>) {
         self.busy.has_changes = true;
-        if planned.was_delayed {
+        if pending.was_delayed {
             self.busy.ended.push(OpenWait {
                 state: if error.is_some() { WaitState::Cancelled } else { WaitState::Done },
                 error: error.map(str::to_owned),
                 services: Vec::new(),
                 until: None,
                 can_cancel: false,
-                ..planned.describe()
+                ..pending.describe()
             });
         }
     }
 
     /// Runs one step of a wait, and returns whether the operation may begin.
-    fn may_proceed(&mut self, planned: &mut PendingOperation, now: Time) -> bool {
-        match planned.interruption.operation {
-            Operation::Recycle(generation)
-                if self.engine.waits_for_pool(now, Gen(generation))
-                    || self
-                        .engine
-                        .path_of(Gen(generation))
-                        .and_then(|id| self.engine.waits_for(id))
-                        .is_some() =>
-            {
-                planned.protected.clear();
+    fn may_proceed(&mut self, pending: &mut PendingOperation, now: Time) -> bool {
+        match pending.interruption.operation {
+            Operation::Recycle(generation) if self.is_restart_premature(Gen(generation), now) => {
+                pending.protected.clear();
                 self.busy.wake_at(now + POOL_RECHECK);
                 return false;
             }
             Operation::Roll(generation) => {
-                planned.is_hurried |= match self.busy.services.get(&Gen(generation)) {
+                pending.is_hurried |= match self.busy.services.get(&Gen(generation)) {
                     Some(watched) => watched.rolls_now,
                     None => self
                         .busy
                         .hurried_trees
-                        .contains(ChildPath::new(&planned.interruption.path).tree()),
+                        .contains(ChildPath::new(&pending.interruption.path).tree()),
                 };
             }
             _ => {}
         }
 
-        self.assess(planned);
-        if planned.is_hurried {
+        self.assess(pending);
+        if pending.is_hurried {
             // Nothing is drained for `--now`, but a drained service must not begin work right
             // before its stop.
-            planned.protected.retain(|generation| self.busy.drains.contains_key(generation));
+            pending.protected.retain(|generation| self.busy.drains.contains_key(generation));
         } else {
-            let services = self.services_of(planned);
-            let step = planned.wait.step(now, &services);
-            self.report_step(planned, &services, &step, now);
-            self.await_other_hosts(planned, now);
+            let services = self.services_of(pending);
+            let step = pending.wait.step(now, &services);
+            self.report_step(pending, &services, &step, now);
+            self.await_other_hosts(pending, now);
         }
 
-        let is_owned_here = matches!(planned.owner, Owner::Task(_) | Owner::Dispatcher);
-        is_owned_here && planned.awaited.is_empty() && planned.remote.is_empty()
+        let is_owned_here = matches!(pending.owner, Owner::Task(_) | Owner::Dispatcher);
+        is_owned_here && pending.awaited.is_empty() && pending.remote.is_empty()
+    }
+
+    /// Returns whether the restart of a generation has to wait for its pool or for a dependency.
+    fn is_restart_premature(&self, generation: Gen, now: Time) -> bool {
+        self.engine.waits_for_pool(now, generation)
+            || self.engine.path_of(generation).is_some_and(|id| self.engine.waits_for(id).is_some())
     }
 
     /// Finds what an operation would stop now, and whose work it would interrupt.
-    fn assess(&self, planned: &mut PendingOperation) {
+    fn assess(&self, pending: &mut PendingOperation) {
         // A restart that the engine refuses interrupts nothing, so no service is drained or awaited
         // for it.
-        let is_refused = self.is_refused(&planned.interruption);
-        planned.stops =
-            if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
-        planned
+        let is_refused = self.is_refused(&pending.interruption);
+        pending.stops =
+            if is_refused { Vec::new() } else { self.stopped_by(&pending.interruption) };
+        pending
             .stops
             .retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
-        planned.protected = self.interrupted_by(planned);
-        planned.is_assessed = true;
+        pending.protected = self.interrupted_by(pending);
+        pending.is_assessed = true;
     }
 
     /// Assesses an operation without requesting it.
@@ -195,14 +194,14 @@ impl Dispatcher {
         &self,
         interruption: Interruption,
     ) -> WaitPreview {
-        let mut planned =
+        let mut pending =
             PendingOperation::new(Some(String::new()), interruption, Owner::Dispatcher);
-        self.assess(&mut planned);
+        self.assess(&mut pending);
 
-        let busy = self.services_of(&planned).into_iter().filter(|service| service.is_busy);
+        let busy = self.services_of(&pending).into_iter().filter(|service| service.is_busy);
         WaitPreview {
             awaited: busy.map(|service| service.path.to_string()).collect(),
-            stops: planned.stops,
+            stops: pending.stops,
         }
     }
 
@@ -235,48 +234,52 @@ impl Dispatcher {
         };
 
         let Impact { starts, stops, .. } = Impact::of(&self.engine, &interruption.path, &verb);
-        [vec![interruption.path.clone()], starts, stops].concat()
+        let mut paths = vec![interruption.path.clone()];
+        paths.extend(starts);
+        paths.extend(stops);
+        paths
     }
 
     /// Returns the generations with `busy` that an operation stops, or whose running dependencies
     /// it stops.
-    fn interrupted_by(&self, planned: &PendingOperation) -> BTreeSet<Gen> {
+    fn interrupted_by(&self, pending: &PendingOperation) -> BTreeSet<Gen> {
         // The other instances of a pool keep serving its dependents.
-        if let Operation::Roll(generation) = planned.interruption.operation {
+        if let Operation::Roll(generation) = pending.interruption.operation {
             return BTreeSet::from([Gen(generation)]);
         }
 
+        if pending.stops.is_empty() {
+            return BTreeSet::new();
+        }
         let engine = &self.engine;
-        let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
+        let stops: HashSet<&str> = pending.stops.iter().map(String::as_str).collect();
         let impaired: HashSet<&str> =
-            planned.stops.iter().flat_map(|path| ChildPath::new(path).with_ancestors()).collect();
+            pending.stops.iter().flat_map(|path| ChildPath::new(path).with_ancestors()).collect();
         let is_hit = |path: String| {
             impaired.contains(&*path)
                 || ChildPath::new(&path).with_ancestors().any(|it| stops.contains(it))
         };
 
         let is_interrupted = |generation: &Gen| {
-            let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else {
-                return false;
-            };
+            let Some(id) = engine.path_of(*generation) else { return false };
             is_hit(engine.path(id))
                 || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
         };
-        let operation = &planned.interruption.operation;
+        let operation = &pending.interruption.operation;
         self.busy.generations().filter(|it| operation.awaits(it.0) && is_interrupted(it)).collect()
     }
 
-    fn services_of(&self, planned: &PendingOperation) -> Vec<Service> {
+    fn services_of(&self, pending: &PendingOperation) -> Vec<Service> {
         // The signals of a shutdown never wait, so its services cannot take turns.
-        if planned.interruption.operation == Operation::Shutdown {
+        if pending.interruption.operation == Operation::Shutdown {
             let protected =
-                planned.protected.iter().filter_map(|generation| self.busy_service(*generation));
+                pending.protected.iter().filter_map(|generation| self.busy_service(*generation));
             return protected
                 .chain(self.jobs.paths().filter_map(|path| self.unprotected_run(path)))
                 .collect();
         }
 
-        let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
+        let stops: HashSet<&str> = pending.stops.iter().map(String::as_str).collect();
         let describe = |generation: &Gen| {
             let service = self.busy_service(*generation)?;
             let can_take_turns =
@@ -284,7 +287,7 @@ impl Dispatcher {
             Some(Service { can_take_turns, ..service })
         };
 
-        planned.protected.iter().filter_map(describe).collect()
+        pending.protected.iter().filter_map(describe).collect()
     }
 
     /// Describes the current run of a job without `busy` as a busy service.
@@ -292,7 +295,10 @@ impl Dispatcher {
         let row =
             self.row_at(path).filter(|row| matches!(row.state, State::Starting | State::Up))?;
 
-        (!self.busy.services.contains_key(&row.generation)).then(|| Service {
+        if self.busy.services.contains_key(&row.generation) {
+            return None;
+        }
+        Some(Service {
             path: path.clone(),
             generation: row.generation.0,
             max: JOB_MAX,
@@ -308,19 +314,19 @@ impl Dispatcher {
     /// given up on.
     pub(super) fn report_step(
         &mut self,
-        planned: &mut PendingOperation,
+        pending: &mut PendingOperation,
         services: &[Service],
         step: &Step,
         now: Time,
     ) {
-        let what = planned.interruption.to_string();
+        let what = pending.interruption.to_string();
 
         for service in step.expired.iter().map(|&at| &services[at]) {
             let text = format!(
                 "still busy after {} (`busy.max`); {what} interrupts its work",
                 span(service.max)
             );
-            self.record.fact(planned.report(
+            self.record.fact(pending.report(
                 &service.path,
                 service.generation,
                 typed::Event::BusyExpired { elsewhere: false },
@@ -333,14 +339,15 @@ impl Dispatcher {
             let reason = self.busy.reason(service);
             let prober =
                 self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
-            if let Some(prober) =
-                prober.filter(|_| !step.is_blocked && reason != WaitReason::Draining)
+            if let Some(prober) = prober
+                && !step.is_blocked
+                && reason != WaitReason::Draining
             {
                 prober.probe_now();
             }
 
-            let deadline = planned.wait.deadline(service.max);
-            let until = planned.requested.to_wall(deadline);
+            let deadline = pending.wait.deadline(service.max);
+            let until = pending.requested.to_wall(deadline);
             if now < deadline {
                 self.busy.wake_at(deadline);
             }
@@ -357,58 +364,51 @@ impl Dispatcher {
                 reason,
                 until: rfc3339(until),
             };
-            let slow_at = planned.wait.since() + QUICK_DRAIN;
+            let slow_at = pending.wait.since() + QUICK_DRAIN;
             if reason == WaitReason::Draining && now < slow_at {
                 self.busy.wake_at(slow_at);
             } else if reason == WaitReason::Draining || step.is_blocked {
-                self.announce(planned, &awaited, service.generation);
+                self.announce(pending, &awaited, service.generation);
             }
-            planned.awaited.push(awaited);
+            pending.awaited.push(awaited);
         }
     }
 
     /// Records that a service delays an operation, unless that has been recorded.
     pub(super) fn announce(
         &self,
-        planned: &mut PendingOperation,
+        pending: &mut PendingOperation,
         service: &AwaitedService,
         generation: u64,
     ) {
-        if !planned.announced.insert(service.name()) {
+        if !pending.announced.insert(service.name()) {
             return;
         }
-        planned.was_delayed = true;
+        pending.was_delayed = true;
 
-        let what = &planned.interruption;
+        let what = &pending.interruption;
         let left = from_rfc3339(&service.until).unwrap_or_default().saturating_sub(clock::wall());
         let left = about(Duration::from_millis(left));
         let text = format!("{}; {what} waits for it, for at most {left}", service.reason.text());
 
-        self.record.fact(match service.host {
-            Some(_) => planned.report(
-                &what.path,
-                0,
-                typed::Event::Plain(EventKind::Deferred),
-                format!("{} is {text}", service.name()),
-            ),
-            None => planned.report(
-                &service.path,
-                generation,
-                typed::Event::Plain(EventKind::Deferred),
-                text,
-            ),
-        });
+        let event = typed::Event::Plain(EventKind::Deferred);
+        let line = if service.host.is_some() {
+            pending.report(&what.path, 0, event, format!("{} is {text}", service.name()))
+        } else {
+            pending.report(&service.path, generation, event, text)
+        };
+        self.record.fact(line);
     }
 
     /// Tells the requester of an operation that is about to begin what its services' protection
     /// leaves open.
-    fn report_caveats(&self, planned: &PendingOperation) {
-        let Interruption { operation, path, .. } = &planned.interruption;
+    fn report_caveats(&self, pending: &PendingOperation) {
+        let Interruption { operation, path, .. } = &pending.interruption;
 
-        for generation in &planned.protected {
+        for generation in &pending.protected {
             let Some(watched) = self.busy.services.get(generation) else { continue };
             let report = |kind, text| {
-                planned.report(&watched.path, generation.0, typed::Event::Plain(kind), text)
+                pending.report(&watched.path, generation.0, typed::Event::Plain(kind), text)
             };
 
             if let Some(why) = &watched.error {
@@ -416,19 +416,19 @@ impl Dispatcher {
                     EventKind::BusyProbeFailed,
                     format!("it may be busy, because its probe gives no answer: {why}"),
                 );
-            } else if !watched.was_seen_busy && !planned.is_hurried && self.is_at_work(*generation)
+            } else if !watched.was_seen_busy && !pending.is_hurried && self.is_at_work(*generation)
             {
                 let text = "its busy probe has never found it busy; if it has been working, correct the probe";
                 self.record.fact(report(EventKind::BusyNeverSeen, text.to_owned()));
             }
 
-            let keeps_running = !planned.stops.iter().any(|stop| is_within(&watched.path, stop));
+            let keeps_running = !pending.stops.iter().any(|stop| is_within(&watched.path, stop));
             let is_lasting =
                 matches!(operation, Operation::Stop { .. }) && !self.jobs.contains(path);
             if is_lasting && keeps_running && self.busy.drains.contains_key(generation) {
                 let dependencies = self.dependencies_of(&watched.path);
                 if let Some(awaited) =
-                    planned.stops.iter().find(|stop| dependencies.contains(*stop))
+                    pending.stops.iter().find(|stop| dependencies.contains(*stop))
                 {
                     report(
                         EventKind::BusyDrained,
@@ -440,15 +440,15 @@ impl Dispatcher {
     }
 
     /// Lets an operation begin.
-    fn proceed(&mut self, planned: &mut PendingOperation, now: Time) {
-        self.report_caveats(planned);
-        planned.send(Update::Over(Ok(())));
+    fn proceed(&mut self, pending: &mut PendingOperation, now: Time) {
+        self.report_caveats(pending);
+        pending.send(Update::Over(Ok(())));
 
-        let Interruption { operation, path, who } = planned.interruption.clone();
-        planned.announced.clear();
-        planned.proceeding = Some(Proceeding {
+        let Interruption { operation, path, who } = pending.interruption.clone();
+        pending.announced.clear();
+        pending.proceeding = Some(Proceeding {
             since: now.0,
-            stops: self.stopped_by(&planned.interruption).into_iter().collect(),
+            stops: self.stopped_by(&pending.interruption).into_iter().collect(),
             generation: self
                 .row_at(&path)
                 .filter(|row| row.state == State::Up)
@@ -478,7 +478,7 @@ impl Dispatcher {
                 // reply.
                 let (updates, receiver) = mpsc::unbounded_channel();
                 let inbox = self.inbox.clone();
-                planned.owner = Owner::Task(updates);
+                pending.owner = Owner::Task(updates);
                 spawn(async move {
                     let _ = reply.await;
                     drop(receiver);
@@ -490,52 +490,45 @@ impl Dispatcher {
     }
 
     /// Returns whether an operation has begun to stop its services, or has nothing to stop.
-    pub(super) fn has_begun(&self, planned: &PendingOperation) -> bool {
-        let Some(proceeding) = &planned.proceeding else { return false };
+    pub(super) fn has_begun(&self, pending: &PendingOperation) -> bool {
+        let Some(proceeding) = &pending.proceeding else { return false };
         let is_untouched =
             |row: Row| row.state == State::Up && Some(row.generation.0) == proceeding.generation;
 
-        !self.row_at(&planned.interruption.path).is_some_and(is_untouched)
+        !self.row_at(&pending.interruption.path).is_some_and(is_untouched)
             || proceeding.stops.iter().any(|path| self.is_in_state(path, &[State::Stopping]))
     }
 
     /// Returns whether an operation that was permitted is still under way.
-    fn continue_proceeding(&mut self, planned: &mut PendingOperation, now: Time) -> bool {
-        let Some(proceeding) = &planned.proceeding else { return false };
+    fn continue_proceeding(&mut self, pending: &mut PendingOperation, now: Time) -> bool {
+        let Some(proceeding) = &pending.proceeding else { return false };
 
         // An operation that hangs must not keep a service from its work for ever.
-        planned.protected.retain(|generation| {
-            let end = self
-                .busy
-                .services
-                .get(generation)
-                .map(|it| Time(proceeding.since) + it.busy.max.max(MIN_DRAINED));
-            let Some(end) = end else { return true };
+        pending.protected.retain(|generation| {
+            let Some(watched) = self.busy.services.get(generation) else { return true };
+            let end = Time(proceeding.since) + watched.busy.max.max(MIN_DRAINED);
             if now < end {
                 self.busy.wake_at(end);
             }
             now < end
         });
 
-        let until = match &planned.owner {
+        let is_handover_or_roll =
+            matches!(pending.interruption.operation, Operation::Handover | Operation::Roll(_));
+        // The first arm that matches has precedence.
+        let until = match &pending.owner {
             Owner::Task(updates) if !updates.is_closed() => return true,
             Owner::PreviousDaemon(until) if now < *until => return true,
             // A failover group is still up while its dependents on other hosts stop.
-            _ if self.directory.providing.is_leaving(&planned.interruption.path) => {
+            _ if self.directory.providing.is_leaving(&pending.interruption.path) => {
                 now + BEGIN_WITHIN
             }
             Owner::Engine(until) => *until,
-            _ if matches!(
-                planned.interruption.operation,
-                Operation::Handover | Operation::Roll(_)
-            ) =>
-            {
-                now + BEGIN_WITHIN
-            }
+            _ if is_handover_or_roll => now + BEGIN_WITHIN,
             _ => now,
         };
-        planned.owner = Owner::Engine(until);
-        if now < until && !self.has_begun(planned) {
+        pending.owner = Owner::Engine(until);
+        if now < until && !self.has_begun(pending) {
             self.busy.wake_at(until);
             return true;
         }

@@ -70,20 +70,20 @@ impl Dispatcher {
     pub(in crate::runtime::dispatcher) fn intents_for(&self, path: &str) -> Vec<Intent> {
         let node = self.directory.node.as_deref().unwrap_or_default();
         let stopping =
-            self.busy.operations.iter().filter(|planned| self.stops_provider(planned, path));
+            self.busy.operations.iter().filter(|pending| self.stops_provider(pending, path));
 
-        stopping.map(|planned| planned.to_intent(node)).collect()
+        stopping.map(|pending| pending.to_intent(node)).collect()
     }
 
-    pub(super) fn stops_provider(&self, planned: &PendingOperation, path: &str) -> bool {
+    pub(super) fn stops_provider(&self, pending: &PendingOperation, path: &str) -> bool {
         // `stops` lacks completed one-shots, whose dependents restart when they run again.
-        (planned.is_assessed || planned.proceeding.is_some())
-            && self.stopped_by(&planned.interruption).iter().any(|stop| is_within(path, stop))
+        (pending.is_assessed || pending.proceeding.is_some())
+            && self.stopped_by(&pending.interruption).iter().any(|stop| is_within(path, stop))
     }
 
     /// Finds the services on other hosts that delay an operation, and reports the work that it cuts
     /// there.
-    pub(super) fn await_other_hosts(&mut self, planned: &mut PendingOperation, now: Time) {
+    pub(super) fn await_other_hosts(&mut self, pending: &mut PendingOperation, now: Time) {
         let providing = &self.directory.providing;
         let unanswered = |path: &str, host: &str, until: u64| AwaitedService {
             path: printable(path),
@@ -93,37 +93,34 @@ impl Dispatcher {
         };
 
         // An operation of the previous daemon is known to have had a reason to wait.
-        let unread_until = providing.joined_at
-            + if planned.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
-        if now < unread_until
-            && planned
-                .stops
-                .iter()
-                .any(|path| providing.unread.contains(ChildPath::new(path).tree()))
-        {
-            planned.remote.push(unanswered(
+        let timeout = if pending.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
+        let unread_until = providing.joined_at + timeout;
+        let has_unread_claims =
+            |path: &String| providing.unread.contains(ChildPath::new(path).tree());
+        if now < unread_until && pending.stops.iter().any(has_unread_claims) {
+            pending.remote.push(unanswered(
                 "any service",
                 "another host",
-                planned.requested.to_wall(unread_until),
+                pending.requested.to_wall(unread_until),
             ));
             self.busy.wake_at(unread_until);
         }
 
         for (path, provided) in providing.paths.iter().filter(|(_, it)| it.order.can_be_delayed()) {
-            if !self.stops_provider(planned, path) {
+            if !self.stops_provider(pending, path) {
                 continue;
             }
 
-            for (dependent, answer) in provided.order.awaited(&planned.id) {
+            for (dependent, answer) in provided.order.awaited(&pending.id) {
                 let (host, child) = dependent.split_once('/').unwrap_or((dependent, path));
                 let Some(services) = answer else {
-                    let until = planned.requested.to_wall(planned.wait.since() + CONFIRM_TIMEOUT);
-                    planned.remote.extend(
-                        planned.proceeding.is_none().then(|| unanswered(child, host, until)),
-                    );
+                    let until = pending.requested.to_wall(pending.wait.since() + CONFIRM_TIMEOUT);
+                    if pending.proceeding.is_none() {
+                        pending.remote.push(unanswered(child, host, until));
+                    }
                     continue;
                 };
-                planned.remote.extend(services.iter().map(|service| AwaitedService {
+                pending.remote.extend(services.iter().map(|service| AwaitedService {
                     path: printable(&service.path),
                     host: Some(printable(service.host.as_deref().unwrap_or(host))),
                     reason: service.reason,
@@ -134,21 +131,21 @@ impl Dispatcher {
             // The dependent's host sends the alert. The event is recorded here too, because a
             // client that has reconnected or follows a rolling restart receives only
             // recorded events.
-            for name in provided.order.expired(&planned.id).map(|name| printable(name)) {
-                if planned.expired_elsewhere.insert(name.clone()) {
+            for name in provided.order.expired(&pending.id).map(|name| printable(name)) {
+                if pending.expired_elsewhere.insert(name.clone()) {
                     let text = format!(
                         "{name} is still busy after its `busy.max`; {} interrupts its work",
-                        planned.interruption
+                        pending.interruption
                     );
                     let event =
-                        planned.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
+                        pending.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
                     self.record.fact(event);
                 }
             }
         }
 
-        for service in planned.remote.clone().iter().filter(|it| it.reason != WaitReason::Probing) {
-            self.announce(planned, service, 0);
+        for service in pending.remote.clone().iter().filter(|it| it.reason != WaitReason::Probing) {
+            self.announce(pending, service, 0);
         }
     }
 
@@ -159,10 +156,10 @@ impl Dispatcher {
         intents: &[Intent],
         event: FactLine,
     ) {
-        for planned in
+        for pending in
             self.busy.operations.iter().filter(|it| intents.iter().any(|intent| intent.id == it.id))
         {
-            planned.send(Update::Event(event.clone()));
+            pending.send(Update::Event(event.clone()));
         }
         self.record.fact(event);
         self.busy.wake_at(clock::now());
@@ -205,7 +202,7 @@ impl Dispatcher {
         path: &str,
     ) -> Option<(String, String)> {
         let (node, intent) =
-            self.busy.operations.iter().find_map(|planned| planned.joined_by(path))?;
+            self.busy.operations.iter().find_map(|pending| pending.joined_by(path))?;
         Some((node.clone(), intent.life.clone()))
     }
 
@@ -217,7 +214,7 @@ impl Dispatcher {
         claim: &mut Claim,
         offers: &BTreeMap<String, Offer>,
     ) {
-        let joined = self.busy.operations.iter().filter_map(|planned| planned.joined_by(path));
+        let joined = self.busy.operations.iter().filter_map(|pending| pending.joined_by(path));
         let now = clock::now();
 
         dependent.intents = joined.map(|(_, intent)| intent.clone()).collect();
@@ -247,10 +244,10 @@ impl Dispatcher {
 
         match self.busy.operations.iter_mut().find(|it| it.id == id && it.joined_by(path).is_some())
         {
-            Some(planned) if planned.interruption.operation == operation => return,
-            Some(planned) => {
-                planned.interruption.operation = operation;
-                planned.is_hurried |= is_hurried;
+            Some(pending) if pending.interruption.operation == operation => return,
+            Some(pending) => {
+                pending.interruption.operation = operation;
+                pending.is_hurried |= is_hurried;
             }
             None => {
                 let interruption =
@@ -258,14 +255,14 @@ impl Dispatcher {
                 // Each `max` counts from the request, even if this host joins late or for the
                 // second time.
                 let monotonic = Time(now.monotonic.0.saturating_sub(age));
-                let planned = PendingOperation {
+                let pending = PendingOperation {
                     wait: Wait::new(monotonic),
                     requested: Moment { monotonic, wall: now.to_wall(monotonic) },
                     stops: self.stopped_by(&interruption),
                     is_hurried,
                     ..PendingOperation::new(Some(id), interruption, Owner::Peer)
                 };
-                self.busy.operations.push(planned);
+                self.busy.operations.push(pending);
             }
         }
         self.busy.wake_at(now.monotonic);
@@ -275,15 +272,15 @@ impl Dispatcher {
     pub(in crate::runtime::dispatcher) fn answer_intents(&self, path: &str, claim: &mut Claim) {
         let node = self.directory.node.as_deref().unwrap_or_default();
 
-        for planned in
+        for pending in
             self.busy.operations.iter().filter(|it| it.is_assessed && it.joined_by(path).is_some())
         {
-            let awaited = planned.awaited.iter().chain(&planned.remote).take(MAX_NAMED);
-            claim.answers.insert(planned.id.clone(), awaited.cloned().collect());
+            let awaited = pending.awaited.iter().chain(&pending.remote).take(MAX_NAMED);
+            claim.answers.insert(pending.id.clone(), awaited.cloned().collect());
 
-            let expired = planned.wait.expired().map(|path| format!("{path} on {node}"));
-            let expired = expired.chain(planned.expired_elsewhere.iter().cloned()).take(MAX_NAMED);
-            claim.expired.extend(expired.map(|name| (planned.id.clone(), name)));
+            let expired = pending.wait.expired().map(|path| format!("{path} on {node}"));
+            let expired = expired.chain(pending.expired_elsewhere.iter().cloned()).take(MAX_NAMED);
+            claim.expired.extend(expired.map(|name| (pending.id.clone(), name)));
         }
     }
 }

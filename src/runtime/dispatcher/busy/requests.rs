@@ -41,9 +41,9 @@ fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
 
 /// Returns whether the engine or the cluster will request this operation of the previous daemon
 /// again. Neither knows its ID.
-fn is_about_to_be_repeated(planned: &PendingOperation) -> bool {
-    matches!(planned.owner, Owner::PreviousDaemon(_))
-        && matches!(planned.interruption.operation, Operation::Roll(_) | Operation::Handover)
+fn is_about_to_be_repeated(pending: &PendingOperation) -> bool {
+    matches!(pending.owner, Owner::PreviousDaemon(_))
+        && matches!(pending.interruption.operation, Operation::Roll(_) | Operation::Handover)
 }
 
 impl BusyServices {
@@ -78,14 +78,14 @@ impl BusyServices {
         id: Option<&str>,
         owner: Owner,
     ) -> &mut PendingOperation {
-        let is_same = |planned: &PendingOperation| {
-            Some(&*planned.id) == id
-                || is_about_to_be_repeated(planned) && planned.interruption.repeats(&interruption)
+        let is_same = |pending: &PendingOperation| {
+            Some(&*pending.id) == id
+                || is_about_to_be_repeated(pending) && pending.interruption.repeats(&interruption)
         };
         let at = self.operations.iter().position(is_same).unwrap_or(self.operations.len());
 
         match self.operations.get_mut(at) {
-            Some(planned) => planned.wait_again(interruption, owner),
+            Some(pending) => pending.wait_again(interruption, owner),
             None => self.operations.push(PendingOperation::new(
                 id.map(str::to_owned),
                 interruption,
@@ -101,10 +101,10 @@ impl BusyServices {
     fn apply_before(&self, step: &Interruption) -> Option<&PendingOperation> {
         let Operation::Roll(_) = step.operation else { return None };
 
-        self.operations.iter().rfind(|planned| {
-            matches!(planned.interruption.operation, Operation::Apply { .. })
-                && planned.proceeding.as_ref().is_some_and(|it| it.stops.contains(&step.path))
-                && !planned.signalled.contains(&step.path)
+        self.operations.iter().rfind(|pending| {
+            matches!(pending.interruption.operation, Operation::Apply { .. })
+                && pending.proceeding.as_ref().is_some_and(|it| it.stops.contains(&step.path))
+                && !pending.signalled.contains(&step.path)
         })
     }
 
@@ -126,7 +126,7 @@ impl Dispatcher {
                 let _ = answer.send(self.operations_to_resume());
             }
             Request::End { id, decision, answer } => {
-                drop(answer.send(self.decide_wait(&id, decision)))
+                let _ = answer.send(self.decide_wait(&id, decision));
             }
         }
     }
@@ -141,21 +141,22 @@ impl Dispatcher {
         let ended = self.busy.ended.iter().find(|wait| Some(&wait.id) == id.as_ref());
         if let Some(why) = ended.and_then(|wait| wait.error.clone()) {
             let why = Cancellation::of_ended_wait(why);
-            return drop(updates.send((Update::Over(Err(why)), None)));
+            let _ = updates.send((Update::Over(Err(why)), None));
+            return;
         }
 
-        let is_new = self.busy.operations.iter().all(|planned| Some(&planned.id) != id.as_ref());
-        let is_superseded = |planned: &mut PendingOperation| {
-            is_new && planned.can_cancel() && supersedes(&interruption, &planned.interruption)
+        let is_new = self.busy.operations.iter().all(|pending| Some(&pending.id) != id.as_ref());
+        let is_superseded = |pending: &mut PendingOperation| {
+            is_new && pending.can_cancel() && supersedes(&interruption, &pending.interruption)
         };
         let mut repeated = None;
-        for planned in self.busy.operations.extract_if(.., is_superseded).collect::<Vec<_>>() {
+        for pending in self.busy.operations.extract_if(.., is_superseded).collect::<Vec<_>>() {
             self.cancel_operation(
-                &planned,
+                &pending,
                 Cancellation::Because(format!("it was superseded by {interruption}")),
             );
-            if planned.interruption.repeats(&interruption) {
-                repeated = Some(planned);
+            if pending.interruption.repeats(&interruption) {
+                repeated = Some(pending);
             }
         }
 
@@ -166,22 +167,25 @@ impl Dispatcher {
                 watched.rolls_now = now;
             }
             self.busy.hurried_trees.retain(|tree| !trees.contains(tree));
-            self.busy.hurried_trees.extend(trees.iter().filter(|_| now).cloned());
+            if now {
+                self.busy.hurried_trees.extend(trees.iter().cloned());
+            }
         }
 
         let is_untracked = self.has_nothing_to_protect()
             && self.busy.operations.is_empty()
             && interruption.operation != Operation::Shutdown;
         if is_untracked || interruption.operation == Operation::Start {
-            return drop(updates.send((Update::Over(Ok(())), None)));
+            let _ = updates.send((Update::Over(Ok(())), None));
+            return;
         }
 
-        let planned = self.busy.add(interruption, id.as_deref(), Owner::Task(updates));
-        planned.is_hurried |= now;
+        let pending = self.busy.add(interruption, id.as_deref(), Owner::Task(updates));
+        pending.is_hurried |= now;
         // Repeating a command must not give the services another `max`.
         if let Some(earlier) = repeated {
-            planned.wait = earlier.wait.continued();
-            planned.requested = earlier.requested;
+            pending.wait = earlier.wait.continued();
+            pending.requested = earlier.requested;
         }
     }
 
@@ -190,19 +194,19 @@ impl Dispatcher {
         let mut operations = std::mem::take(&mut self.busy.operations);
         let mut resumed = Vec::new();
 
-        for planned in
+        for pending in
             operations.iter_mut().filter(|it| matches!(it.owner, Owner::PreviousDaemon(_)))
         {
             // The daemon may have died between permitting a command and carrying it out.
-            if planned.was_delayed
-                && planned.interruption.operation.is_command()
-                && !self.has_begun(planned)
+            if pending.was_delayed
+                && pending.interruption.operation.is_command()
+                && !self.has_begun(pending)
             {
-                planned.proceeding = None;
+                pending.proceeding = None;
             }
-            match planned.proceeding {
-                Some(_) => planned.owner = Owner::Dispatcher,
-                None => resumed.push((planned.id.clone(), planned.interruption.clone())),
+            match pending.proceeding {
+                Some(_) => pending.owner = Owner::Dispatcher,
+                None => resumed.push((pending.id.clone(), pending.interruption.clone())),
             }
         }
 
@@ -218,20 +222,20 @@ impl Dispatcher {
         };
         let at =
             self.busy.operations.iter().position(is_named).ok_or_else(|| no_such_wait(name))?;
-        let planned = &self.busy.operations[at];
-        let id = planned.id.clone();
+        let pending = &self.busy.operations[at];
+        let id = pending.id.clone();
         let refusal = |code, why: &str| {
-            Failure::new(code, format!("cannot cancel {}: {why}", planned.interruption))
+            Failure::new(code, format!("cannot cancel {}: {why}", pending.interruption))
         };
 
         match decision {
             Decision::GoAhead(who) => {
                 let text = format!(
                     "{} no longer waits: {} told it to go ahead now",
-                    planned.interruption, who.by
+                    pending.interruption, who.by
                 );
-                let event = planned.report(
-                    &planned.interruption.path,
+                let event = pending.report(
+                    &pending.interruption.path,
                     0,
                     Event::Plain(EventKind::DeferralOverridden),
                     text,
@@ -242,26 +246,26 @@ impl Dispatcher {
                 }
                 self.busy.operations[at].was_delayed = true;
             }
-            Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {
+            Decision::Cancel(_) if matches!(pending.owner, Owner::Peer) => {
                 return Err(refusal(Code::Failed, "it belongs to another host").hint(format!(
                     "run woodward waits --cancel {id} on the host of the provider"
                 )));
             }
-            Decision::Cancel(_) if !planned.can_cancel() => {
+            Decision::Cancel(_) if !pending.can_cancel() => {
                 return Err(refusal(Code::Failed, "it has already begun").hint(format!(
                     "let it finish, or interrupt the work with woodward waits --now {id}"
                 )));
             }
-            Decision::Cancel(_) if is_about_to_be_repeated(planned) => {
+            Decision::Cancel(_) if is_about_to_be_repeated(pending) => {
                 return Err(refusal(Code::TryAgain, "the daemon has just been replaced")
                     .hint("repeat the command in a few seconds"));
             }
             Decision::Cancel(why) => {
-                let planned =
+                let pending =
                     PendingOperation { was_delayed: true, ..self.busy.operations.remove(at) };
-                self.cancel_operation(&planned, Cancellation::Because(why.clone()));
+                self.cancel_operation(&pending, Cancellation::Because(why.clone()));
 
-                match planned.interruption.operation {
+                match pending.interruption.operation {
                     Operation::Roll(generation) => {
                         self.feed_engine(EngineInput::CancelRoll(Gen(generation)))
                     }
@@ -294,17 +298,19 @@ impl Dispatcher {
     }
 
     fn add_own(&mut self, generation: Gen, operation: Operation, who: Who) {
-        if let Some(id) = self.engine.path_of(generation).filter(|_| !self.busy.has(&operation)) {
+        if let Some(id) = self.engine.path_of(generation)
+            && !self.busy.has(&operation)
+        {
             let interruption = Interruption { operation, path: self.engine.path(id), who };
             let earlier = self
                 .busy
                 .apply_before(&interruption)
                 .map(|apply| (apply.wait.clone(), apply.requested));
 
-            let planned = self.busy.add(interruption, None, Owner::Dispatcher);
+            let pending = self.busy.add(interruption, None, Owner::Dispatcher);
             if let Some((wait, requested)) = earlier {
-                planned.wait = wait.continued();
-                planned.requested = requested;
+                pending.wait = wait.continued();
+                pending.requested = requested;
             }
         }
     }

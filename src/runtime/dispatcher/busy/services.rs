@@ -157,7 +157,7 @@ impl Dispatcher {
             .get(&generation)
             .and_then(|live| live.notified())
             .is_some_and(|it| it.seen_busy);
-        let was_seen_busy = is_marked && earlier.is_none()
+        let was_seen_busy = (is_marked && earlier.is_none())
             || self.busy.seen_busy.get(&worker.child.path) == Some(&busy.probe);
 
         let watched = Watched {
@@ -209,7 +209,9 @@ impl Dispatcher {
         let Some(watched) = self.busy.services.get_mut(&generation) else { return };
 
         watched.probed_at = probed_at;
-        watched.answer = answer.as_ref().ok().copied().or(watched.answer);
+        if let Ok(is_busy) = answer {
+            watched.answer = Some(is_busy);
+        }
         let error = answer.err();
         let earlier = std::mem::replace(&mut watched.error, error.clone());
         if earlier != error {
@@ -265,7 +267,7 @@ impl Dispatcher {
         let details = self.live.get(&generation).and_then(|live| live.details.as_ref());
         let has_failed = details.is_some_and(|details| details.health_failure.is_some());
 
-        has_failed && self.state_of(generation) == Some(State::Stopping)
+        (has_failed && self.state_of(generation) == Some(State::Stopping))
             || self.engine.has_exceeded_runtime_max(generation)
     }
 
@@ -299,7 +301,7 @@ impl Dispatcher {
             generation: generation.0,
             max: if is_stuck { std::time::Duration::ZERO } else { watched.busy.max },
             is_busy,
-            probed_at: Some(probed_at).filter(|_| counts),
+            probed_at: counts.then_some(probed_at),
             is_unprobed: watched.is_unprobed(),
             can_take_turns: false,
             is_job: live.worker.child.plan.schedule.is_some(),

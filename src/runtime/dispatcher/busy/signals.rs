@@ -125,7 +125,7 @@ impl Dispatcher {
             return;
         };
         let is_announced = self.busy.held.contains_key(&generation)
-            || self.busy.operations.iter().any(|planned| planned.is_stopping(&service.path));
+            || self.busy.operations.iter().any(|pending| pending.is_stopping(&service.path));
         if is_announced {
             return;
         }
@@ -155,16 +155,16 @@ impl Dispatcher {
 
     fn new_hold(&mut self, generation: Gen, path: &str) -> Option<HeldSignal> {
         let engine = &self.engine;
-        let at = self.busy.operations.iter().position(|planned| planned.is_stopping(path))?;
-        let planned = &mut self.busy.operations[at];
-        planned.signalled.insert(path.to_owned());
-        if planned.is_hurried {
+        let at = self.busy.operations.iter().position(|pending| pending.is_stopping(path))?;
+        let pending = &mut self.busy.operations[at];
+        pending.signalled.insert(path.to_owned());
+        if pending.is_hurried {
             return None;
         }
 
-        let dependents = planned.dependents.get_or_insert_with(|| {
+        let dependents = pending.dependents.get_or_insert_with(|| {
             let mut dependents: HashMap<String, Vec<Gen>> = HashMap::new();
-            for &dependent in &planned.protected {
+            for &dependent in &pending.protected {
                 for id in engine.path_of(dependent).into_iter().flat_map(|id| engine.relies_on(id))
                 {
                     dependents.entry(engine.path(id)).or_default().push(dependent);
@@ -172,21 +172,23 @@ impl Dispatcher {
             }
             dependents
         });
-        let is_awaited = planned.interruption.operation.awaits(generation.0);
-        let guards: Vec<Gen> = ChildPath::new(path)
-            .with_ancestors()
-            .filter_map(|it| dependents.get(it))
-            .flatten()
-            .copied()
-            .chain(is_awaited.then_some(generation))
-            .collect();
+        let is_awaited = pending.interruption.operation.awaits(generation.0);
+        let mut guards: Vec<Gen> = Vec::new();
+        for above in ChildPath::new(path).with_ancestors() {
+            if let Some(dependents) = dependents.get(above) {
+                guards.extend(dependents);
+            }
+        }
+        if is_awaited {
+            guards.push(generation);
+        }
         if is_awaited && self.busy.services.contains_key(&generation) {
-            planned.protected.insert(generation);
+            pending.protected.insert(generation);
         }
 
-        let planned = &self.busy.operations[at];
+        let pending = &self.busy.operations[at];
         let services = self.guarding(&guards);
-        let until = services.iter().map(|service| planned.wait.deadline(service.max)).max()?;
+        let until = services.iter().map(|service| pending.wait.deadline(service.max)).max()?;
         let needed = engine.path_of(generation).into_iter().flat_map(|id| engine.relies_on(id));
         // One-shots and jobs are expected to exit.
         let is_service = |it: &Gen| {
@@ -197,11 +199,14 @@ impl Dispatcher {
         };
         let needed = needed.filter_map(|id| Some(engine.row(id)?.generation)).filter(is_service);
 
-        self.is_at_work(generation).then(|| HeldSignal {
-            operation: (planned.id.clone(), planned.interruption.path.clone()),
+        if !self.is_at_work(generation) {
+            return None;
+        }
+        Some(HeldSignal {
+            operation: (pending.id.clone(), pending.interruption.path.clone()),
             guards,
             dependencies: needed.filter(|it| self.is_at_work(*it)).collect(),
-            wait: planned.wait.narrowed_to(&services),
+            wait: pending.wait.narrowed_to(&services),
             until,
         })
     }
@@ -238,9 +243,9 @@ impl Dispatcher {
         }
 
         // One service can guard several signals.
-        for planned in &mut operations {
-            planned.awaited.stable_sort_by(|one, other| one.path.cmp(&other.path));
-            planned.awaited.dedup_by(|one, other| one.path == other.path);
+        for pending in &mut operations {
+            pending.awaited.stable_sort_by(|one, other| one.path.cmp(&other.path));
+            pending.awaited.dedup_by(|one, other| one.path == other.path);
         }
         self.busy.operations = operations;
 
@@ -270,13 +275,13 @@ impl Dispatcher {
         }
 
         let (id, path) = &held.operation;
-        let planned =
+        let pending =
             operations.iter_mut().find(|it| it.id == *id && it.interruption.path == *path);
-        let Some(planned) = planned.filter(|planned| !planned.is_hurried) else { return false };
+        let Some(pending) = pending.filter(|pending| !pending.is_hurried) else { return false };
 
         let services = self.guarding(&held.guards);
         let step = held.wait.step(now, &services);
-        self.report_step(planned, &services, &step, now);
+        self.report_step(pending, &services, &step, now);
         !step.awaited.is_empty() && now < held.until
     }
 }

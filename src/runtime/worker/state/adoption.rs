@@ -134,7 +134,8 @@ impl WorkerState {
                 format!("cannot enforce its limits: {error}"),
             ));
         }
-        worker.record_hooks(if let Step::AfterStopHook(n) = step { n } else { 0 });
+        let first_pending_hook = if let Step::AfterStopHook(n) = step { n } else { 0 };
+        worker.record_hooks(first_pending_hook);
         if let Some(main) = &adoption.main {
             worker.adopt_main(main, step, plan.kill_mode());
         }
@@ -164,6 +165,7 @@ impl WorkerState {
             }
             (_, Some(StopSent::Signal)) => os.resume_stop(path, generation.0),
             (_, Some(StopSent::Input)) => {
+                // The signal follows the input after half of the stop timeout.
                 let left = adoption.until.map(|until| until.since(clock::now()));
                 let delay = left
                     .zip(worker.child.shutdown)
@@ -192,8 +194,10 @@ impl WorkerState {
             self.child.plan.kill_mode(),
             self.step_helper_sink(number),
         );
-        self.lock().helper =
-            ended.map_or(Helper::Running(number), |status| Helper::Finished(Ok(status)));
+        self.lock().helper = match ended {
+            Some(status) => Helper::Finished(Ok(status)),
+            None => Helper::Running(number),
+        };
     }
 
     fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step, kill: crate::plan::KillMode) {
@@ -208,14 +212,14 @@ impl WorkerState {
 
         // Use the earlier count, so that OOM kills while no daemon was running are detected.
         let before = os.killed_for_memory_before(path, generation);
-        let starved = self.oom_kills().map(|now| before.unwrap_or(now));
-        self.lock().set_oom_baseline(starved);
+        let kills = self.oom_kills().map(|now| before.unwrap_or(now));
+        self.lock().set_oom_baseline(kills);
 
         os.recover_sockets(path, generation, &plan.listen);
         if self.wants_notify() {
             self.listen_for_notify();
         }
-        if let (Some(Probe::Fd(_)), Step::AwaitingReady) = (&plan.ready, step) {
+        if matches!(plan.ready, Some(Probe::Fd(_))) && step == Step::AwaitingReady {
             let newline = self.kept_newline_pipe();
             self.lock().rare().newline = newline;
         }

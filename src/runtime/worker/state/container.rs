@@ -32,10 +32,11 @@ pub(super) enum ContainerKill {
 }
 
 fn stop_time_variable(time: Option<Duration>) -> (&'static str, String) {
-    (
-        STOP_TIME_VARIABLE,
-        time.map_or_else(|| "infinity".to_owned(), |time| time.as_millis().to_string()),
-    )
+    let value = match time {
+        Some(time) => time.as_millis().to_string(),
+        None => "infinity".to_owned(),
+    };
+    (STOP_TIME_VARIABLE, value)
 }
 
 impl WorkerState {

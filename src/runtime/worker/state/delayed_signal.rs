@@ -14,9 +14,10 @@ impl WorkerState {
     /// The keeper keeps the command's exit until the signal is recorded, so a new daemon arrives
     /// here too.
     pub(super) fn after_stop_command(self: &Arc<WorkerState>) -> Step {
-        let Some(wait) = self.plan().stop_wait.filter(|_| self.is_yet_to_exit()) else {
+        let Some(wait) = self.plan().stop_wait else { return self.send_stop_signal() };
+        if !self.is_yet_to_exit() {
             return self.send_stop_signal();
-        };
+        }
         let waited = {
             let mut progress = self.lock();
             // The timer may expire before the caller has stored the step.

@@ -31,7 +31,9 @@ impl WorkerState {
     }
 
     pub(super) fn remove_stop_instructions(&self) {
-        if let Some(state) = self.context.tasks.directory().filter(|_| !self.child.plan.task) {
+        if let Some(state) = self.context.tasks.directory()
+            && !self.child.plan.task
+        {
             last_stop::forget(state, &self.child.path);
         }
     }

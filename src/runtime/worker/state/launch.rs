@@ -46,8 +46,8 @@ impl WorkerState {
             return self.launch_task(task);
         }
 
-        let starved = self.oom_kills();
-        self.lock().set_oom_baseline(starved);
+        let kills = self.oom_kills();
+        self.lock().set_oom_baseline(kills);
 
         let mut additions = self.identity_variables();
         let (mut descriptors, of_sockets) = match sockets {
@@ -61,7 +61,9 @@ impl WorkerState {
         additions.extend(self.wrapper_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
 
-        if let Some(server) = self.context.notify.as_ref().filter(|_| self.wants_notify()) {
+        if let Some(server) = &self.context.notify
+            && self.wants_notify()
+        {
             self.listen_for_notify();
             additions.push(("NOTIFY_SOCKET", server.address_for(plan)));
         }
@@ -78,19 +80,19 @@ impl WorkerState {
             }
         }
 
-        let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
-            None => {
-                descriptors.extend(self.error_descriptor());
-                match self.open_output(&mut descriptors) {
-                    Ok(output) => output,
-                    Err(source) => return self.fail_launch("pipes for events", source),
-                }
+        let output = if plan.console.is_some() {
+            let terminal = match self.open_terminal() {
+                Ok(terminal) => terminal,
+                Err(source) => return self.fail_launch("pseudo-terminal", source),
+            };
+            descriptors.push((libc::STDIN_FILENO, terminal.clone()));
+            Some(terminal)
+        } else {
+            descriptors.extend(self.error_descriptor());
+            match self.open_output(&mut descriptors) {
+                Ok(output) => output,
+                Err(source) => return self.fail_launch("pipes for events", source),
             }
-            Some(Ok(terminal)) => {
-                descriptors.push((0, terminal.clone()));
-                Some(terminal)
-            }
-            Some(Err(source)) => return self.fail_launch("pseudo-terminal", source),
         };
 
         let mut program = self.up_to_date(self.child.program(self.first));
@@ -197,7 +199,7 @@ impl WorkerState {
         self: &Arc<WorkerState>,
         hook: Hook,
         command: &[String],
-        additions: ExtraVariables,
+        mut additions: ExtraVariables,
     ) -> Option<Step> {
         let must_wait = !self.has_start_capacity();
         let number = {
@@ -215,7 +217,7 @@ impl WorkerState {
             progress.helper = Helper::Running(number);
             number
         };
-        let additions = [additions, self.prepare_unmount(command)].concat();
+        additions.extend(self.prepare_unmount(command));
         self.launch_helper(
             number,
             command,
@@ -282,14 +284,14 @@ impl WorkerState {
     /// Returns the standard error of the service's processes, unless it is the same as their
     /// standard output.
     fn error_descriptor(&self) -> Option<(i32, Arc<OwnedFd>)> {
-        let null = || {
-            self.child.plan.error_output.as_ref().filter(|errors| errors.output == Output::Null)?;
-            Some(Arc::new(OpenOptions::new().write(true).open("/dev/null").ok()?.into()))
-        };
-        Some((
-            libc::STDERR_FILENO,
-            self.child.stream.as_ref().and_then(Stream::errors).or_else(null)?,
-        ))
+        if let Some(pipe) = self.child.stream.as_ref().and_then(Stream::errors) {
+            return Some((libc::STDERR_FILENO, pipe));
+        }
+        if self.child.plan.error_output.as_ref()?.output != Output::Null {
+            return None;
+        }
+        let null = OpenOptions::new().write(true).open("/dev/null").ok()?;
+        Some((libc::STDERR_FILENO, Arc::new(null.into())))
     }
 
     /// Marks the main process as not started, because `step` of its preparation has failed.
@@ -323,8 +325,10 @@ impl WorkerState {
         // own.
         let follows_stderr = self.child.plan.error_output.is_some()
             && output.as_ref().map(Arc::as_ptr) == self.log_pipe().as_ref().map(Arc::as_ptr);
-        let descriptors =
-            follows_stderr.then(|| self.error_descriptor()).flatten().into_iter().collect();
+        let mut descriptors = Vec::new();
+        if follows_stderr && let Some(errors) = self.error_descriptor() {
+            descriptors.push(errors);
+        }
         let mut additions = additions;
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
@@ -451,6 +455,9 @@ impl WorkerState {
 
     /// Returns the `MAINPID` variable for a helper command, or nothing if there is no main process.
     pub(in crate::runtime) fn main_pid_variable(&self) -> ExtraVariables {
-        self.pid().map(|pid| ("MAINPID", pid.to_string())).into_iter().collect()
+        match self.pid() {
+            Some(pid) => vec![("MAINPID", pid.to_string())],
+            None => Vec::new(),
+        }
     }
 }

@@ -86,14 +86,13 @@ impl WorkerState {
     /// Reports it if the OOM killer has killed a process of this generation.
     pub(super) fn report_oom_kill(&self, exit: Exit) {
         let now = self.oom_kills();
-        let (before, in_container, reported) =
-            self.lock().rare.as_ref().map_or((None, false, None), |rare| {
-                (
-                    rare.oom_kills,
-                    rare.has_container_oom_kill,
-                    rare.oom_watch.as_ref().and_then(|it| it.reported),
-                )
-            });
+        let (before, in_container, reported) = match &self.lock().rare {
+            Some(rare) => {
+                let reported = rare.oom_watch.as_ref().and_then(|watch| watch.reported);
+                (rare.oom_kills, rare.has_container_oom_kill, reported)
+            }
+            None => (None, false, None),
+        };
         let has_new_kill = now.zip(before).is_some_and(|(now, before)| now > before);
         // A service often exits because it has lost a process, but a SIGKILL would have been
         // counted.
@@ -103,9 +102,10 @@ impl WorkerState {
         let is_unexplained =
             exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
         // A kill for the service's own limit may be counted in the shared cgroup too.
-        let shared =
-            self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
-        let shared = shared.and_then(|limit| limit.explain_kill()).map(show_size);
+        let shared = match &self.context.shared_memory_limit {
+            Some(limit) if is_own_limit || is_unexplained => limit.explain_kill().map(show_size),
+            _ => None,
+        };
 
         let (text, limit) = match (self.plan().resources.memory_max.map(show_size), shared) {
             (Some(max), _) if is_own_limit => (

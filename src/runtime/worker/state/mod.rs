@@ -120,12 +120,11 @@ impl Child {
     /// Returns the program for the `first` start or for a restart. It is built on demand to save
     /// memory, since most services run for weeks.
     pub(super) fn program(&self, first: bool) -> Arc<Program> {
-        let again = self.plan.command_on_restart.as_ref().filter(|_| !first);
-        commands::program(
-            &self.path,
-            &self.plan,
-            again.cloned().unwrap_or_else(|| self.plan.command.to_argv()),
-        )
+        let command = match &self.plan.command_on_restart {
+            Some(command) if !first => command.clone(),
+            _ => self.plan.command.to_argv(),
+        };
+        commands::program(&self.path, &self.plan, command)
     }
 
     /// Returns whether a tree file defines the child at this path, as opposed to its being added at
@@ -198,20 +197,31 @@ pub(super) struct Progress {
 /// The fields that few services need.
 #[derive(Default)]
 struct Rare {
+    // The start.
     /// The pseudo-terminal of a service that has a console.
     terminal: Option<OpenTerminal>,
     credentials: credentials::Credentials,
     reading_step_files: Option<crate::util::input::hang::Task>,
+    previous_run: task::PreviousRun,
+
+    // Mounts.
     mount_wait: Option<mounts::MountWait>,
     log_closures: Vec<mounts::LogClosure>,
     proxy: mounts::proxy::Proxy,
-    previous_run: task::PreviousRun,
+    /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a
+    /// disk.
+    is_prepared: bool,
+
+    // Probes.
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,
     /// The read end of the pipe of an `fd` probe.
     newline: Option<pipe::Receiver>,
     /// The reason why the last readiness attempt failed.
     not_ready: Option<String>,
+    probe_start: Option<ProbeStart>,
+
+    // The stop.
     /// Until this time, internal hooks are protected from a kill. See
     /// [`crate::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
@@ -220,22 +230,22 @@ struct Rare {
     is_repeating_kill: bool,
     /// The part of `stop.wait` that passed under an earlier daemon.
     stop_waited: Duration,
+    /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
+    updated_shutdown: Option<Option<Duration>>,
+    queue_time: timeouts::QueueTime,
+
+    // Kills for lack of memory.
     /// The child's count of OOM kills when this generation started or first got a memory limit. It
     /// is `None` without a memory limit.
     oom_kills: Option<u64>,
     oom_watch: Option<limits::OomWatch>,
+
+    // Containers.
     /// Whether the wrapper of a container has reported an OOM kill.
     has_container_oom_kill: bool,
     container_kill: container::ContainerKill,
     /// Whether a container's wrapper waits for the Docker Engine, which `not_ready` then reports.
     is_container_waiting: bool,
-    /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a
-    /// disk.
-    is_prepared: bool,
-    /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
-    updated_shutdown: Option<Option<Duration>>,
-    queue_time: timeouts::QueueTime,
-    probe_start: Option<ProbeStart>,
 }
 
 /// The steps of a generation. They are described in [`super`].
@@ -322,9 +332,9 @@ impl Progress {
     }
 
     /// Stores the count of OOM kills against which later ones are detected.
-    fn set_oom_baseline(&mut self, starved: Option<u64>) {
-        if starved.is_some() || self.rare.is_some() {
-            self.rare().oom_kills = starved;
+    fn set_oom_baseline(&mut self, kills: Option<u64>) {
+        if kills.is_some() || self.rare.is_some() {
+            self.rare().oom_kills = kills;
         }
     }
 
@@ -425,14 +435,14 @@ impl WorkerState {
         }
         self.follow_limits();
 
-        let starved = self.oom_kills();
+        let kills = self.oom_kills();
         let mut progress = self.lock();
         let before = progress.rare.as_ref().and_then(|rare| rare.oom_kills);
-        progress.set_oom_baseline(before.or(starved));
+        progress.set_oom_baseline(before.or(kills));
     }
 
     /// Returns how far the generation has come, for an engine that is rebuilt after a panic.
-    pub(in crate::runtime) fn fate(&self) -> FoundState {
+    pub(in crate::runtime) fn found_state(&self) -> FoundState {
         match self.lock().step {
             Step::Opening | Step::BeforeStartHook(_) | Step::Launching => FoundState::Starting,
             Step::Serving | Step::Listening => FoundState::Ready,
@@ -519,7 +529,8 @@ impl WorkerState {
             return false;
         }
         let mut progress = self.lock();
-        let is_serving = (progress.step, progress.goal) == (Step::Serving, Goal::Run)
+        let is_serving = progress.step == Step::Serving
+            && progress.goal == Goal::Run
             && matches!(progress.main, MainProcess::Running { .. });
         if is_serving {
             progress.goal = Goal::Stop;
@@ -530,8 +541,10 @@ impl WorkerState {
     /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is
     /// running.
     pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
-        if self.lock().rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_repeating_kill))
+        if let Some(rare) = &mut self.lock().rare
+            && rare.is_repeating_kill
         {
+            rare.is_repeating_kill = false;
             return;
         }
         self.hurry_container_cleanup();
@@ -540,7 +553,9 @@ impl WorkerState {
             let worker = Arc::downgrade(self);
             spawn(async move {
                 tokio::time::sleep(until.since(clock::now())).await;
-                worker.upgrade().inspect(WorkerState::kill);
+                if let Some(worker) = worker.upgrade() {
+                    worker.kill();
+                }
             });
             return;
         }
@@ -556,7 +571,8 @@ impl WorkerState {
         let progress = self.lock();
         let Step::AfterStopHook(n) = progress.step else { return None };
         let is_own = self.plan().after_stop.get(n).is_some_and(|command| is_internal_hook(command));
-        progress.rare.as_ref()?.cleanup_deadline.filter(|until| is_own && clock::now() < *until)
+        let until = progress.rare.as_ref()?.cleanup_deadline?;
+        (is_own && clock::now() < until).then_some(until)
     }
 
     /// Kills the generation after its worker has panicked too often. `done` is called when no
@@ -625,12 +641,12 @@ impl WorkerState {
     /// Records the stamp of the readiness file before the start, so that a file from the previous
     /// generation does not count.
     pub(super) async fn stamp_readiness_file(&self) {
-        if let (Step::Opening, Some(Probe::File { path, .. })) =
-            (self.step(), &self.child.plan.ready)
+        if self.step() == Step::Opening
+            && let Some(Probe::File { path, .. }) = &self.child.plan.ready
         {
             // The timeout keeps an unresponsive file server from blocking the start or a stop.
-            if let Ok(mark) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::read(path)).await {
-                self.lock().rare().file_stamp = Some(mark);
+            if let Ok(stamp) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::read(path)).await {
+                self.lock().rare().file_stamp = Some(stamp);
             }
         }
     }
@@ -710,7 +726,8 @@ impl WorkerState {
     pub(super) fn update(self: &Arc<WorkerState>, change: impl FnOnce(&mut Progress)) {
         let mut progress = self.lock();
         change(&mut progress);
-        let known = std::mem::replace(&mut progress.dirty, true);
+        let was_dirty = progress.dirty;
+        progress.dirty = true;
         match &progress.actor {
             // A send fails only if the actor has failed, and its replacement examines the whole
             // state anyway.
@@ -719,7 +736,8 @@ impl WorkerState {
             }
             None if progress.step == Step::Finished => {}
             None if !self.is_plain() => self.spawn_actor_in(&mut progress),
-            None if known => {}
+            // The dispatcher has been woken already.
+            None if was_dirty => {}
             None => self.context.inbox.post(Input::WakeWorker { generation: self.generation }),
         }
     }

@@ -43,8 +43,10 @@ pub(in crate::runtime) struct StepRuns {
 impl StepRuns {
     pub(in crate::runtime) fn open(run: Option<&Path>, has_earlier_run: bool) -> StepRuns {
         let file = run.map(|run| run.join("steps.json"));
-        let stored =
-            file.as_ref().filter(|_| has_earlier_run).and_then(|file| safe_path::read(file).ok());
+        let stored = match &file {
+            Some(file) if has_earlier_run => safe_path::read(file).ok(),
+            _ => None,
+        };
         let runs = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         StepRuns { file, runs: Mutex::new(runs) }
     }
@@ -162,13 +164,13 @@ impl WorkerState {
 
     pub(super) fn note_step_end(&self) {
         if self.may_write_files() {
-            let is_own = |run: &&mut Run| run[0] == self.generation.0;
-            let end = |runs: &mut Vec<Run>| {
-                for run in runs.iter_mut().filter(is_own) {
-                    run[2] = clock::wall();
+            self.context.step_runs.change(&|runs| {
+                for [generation, _, end] in runs {
+                    if *generation == self.generation.0 {
+                        *end = clock::wall();
+                    }
                 }
-            };
-            self.context.step_runs.change(&end);
+            });
         }
     }
 }

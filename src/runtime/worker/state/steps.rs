@@ -81,9 +81,9 @@ impl WorkerState {
             self.lock().rare().is_prepared = n > 0;
         }
 
-        let (aim, helper) = self.goal_and_helper();
+        let (goal, helper) = self.goal_and_helper();
         // A start that gives way to a `mount` child has its outcome already.
-        if aim != Goal::Run || self.lock().outcome.is_some() {
+        if goal != Goal::Run || self.lock().outcome.is_some() {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
 
@@ -94,10 +94,11 @@ impl WorkerState {
             if let Err(error) = self.await_previous_run()? {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
             }
-            let refusal = self.child.plan.environment_refusal.clone();
-            if let Err(why) =
-                refusal.map_or_else(|| self.read_step_files(), |why| Some(Err(why)))?
-            {
+            let environment = match &self.child.plan.environment_refusal {
+                Some(why) => Err(why.clone()),
+                None => self.read_step_files()?,
+            };
+            if let Err(why) = environment {
                 let source = std::io::Error::other(why);
                 let error = SpawnError::Step { step: "environment_file".to_owned(), source };
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
@@ -171,7 +172,9 @@ impl WorkerState {
 
     /// Runs any of the steps in which the main process is expected to be running.
     fn step_running(self: &Arc<WorkerState>, step: Step) -> Option<Step> {
-        if let Some(exit) = self.main_exit().filter(|_| step != Step::StopCommand) {
+        if let Some(exit) = self.main_exit()
+            && step != Step::StopCommand
+        {
             self.report_oom_kill(exit);
             return Some(self.end_with(self.failed_mount().unwrap_or(Outcome::Ended(exit))));
         }
@@ -182,26 +185,26 @@ impl WorkerState {
         match step {
             Step::AwaitingReady => self.step_awaiting_ready(),
             Step::AfterReadyHook(n) => self.step_after_ready(n),
-            Step::StopCommand => {
-                let aim = self.lock().goal;
-                match (self.take_helper(), &self.plan().stop.command) {
-                    (Helper::Idle, Some(command))
-                        if aim < Goal::Kill && self.main_exit().is_none() =>
-                    {
-                        self.start_step_helper(Hook::StopCommand, command, self.main_pid_variable())
-                    }
-                    (Helper::Running(_), _) if aim < Goal::Kill => None,
-                    (Helper::Finished(end), command) => {
-                        if let Err(why) = hook_result("stop command", command.as_ref(), end) {
-                            self.report(WorkerEvent::Note("hook_failed", why.text));
-                            return Some(self.send_stop_signal());
-                        }
-                        Some(self.after_stop_command())
-                    }
-                    _ => Some(self.send_stop_signal()),
-                }
-            }
+            Step::StopCommand => self.step_stop_command(),
             _ => None,
+        }
+    }
+
+    fn step_stop_command(self: &Arc<WorkerState>) -> Option<Step> {
+        let goal = self.lock().goal;
+        match (self.take_helper(), &self.plan().stop.command) {
+            (Helper::Idle, Some(command)) if goal < Goal::Kill && self.main_exit().is_none() => {
+                self.start_step_helper(Hook::StopCommand, command, self.main_pid_variable())
+            }
+            (Helper::Running(_), _) if goal < Goal::Kill => None,
+            (Helper::Finished(end), command) => {
+                if let Err(why) = hook_result("stop command", command.as_ref(), end) {
+                    self.report(WorkerEvent::Note("hook_failed", why.text));
+                    return Some(self.send_stop_signal());
+                }
+                Some(self.after_stop_command())
+            }
+            _ => Some(self.send_stop_signal()),
         }
     }
 
@@ -211,9 +214,10 @@ impl WorkerState {
             return matches!(self.lock().readiness, Readiness::Met)
                 .then_some(Step::AfterReadyHook(0));
         }
-        let Some(probe) = plan.ready.as_ref().filter(|_| !plan.oneshot) else {
-            return Some(if plan.oneshot { Step::Serving } else { Step::AfterReadyHook(0) });
-        };
+        if plan.oneshot {
+            return Some(Step::Serving);
+        }
+        let Some(probe) = &plan.ready else { return Some(Step::AfterReadyHook(0)) };
         let mut progress = self.lock();
         match progress.readiness {
             Readiness::Met => {
@@ -223,10 +227,10 @@ impl WorkerState {
             }
             Readiness::Probing(_) => None,
             Readiness::NotProbed => {
-                let mark = progress.rare.as_ref().and_then(|rare| rare.file_stamp);
+                let stamp = progress.rare.as_ref().and_then(|rare| rare.file_stamp);
                 let newline = progress.rare.as_mut().and_then(|rare| rare.newline.take());
                 progress.readiness =
-                    Readiness::Probing(probing::start_readiness_probe(self, probe, mark, newline));
+                    Readiness::Probing(probing::start_readiness_probe(self, probe, stamp, newline));
                 None
             }
         }
@@ -266,15 +270,15 @@ impl WorkerState {
         self.cancel_readiness_probe();
         self.restore_container_record();
 
-        let aim = self.lock().goal;
-        if aim == Goal::Stop {
+        let goal = self.lock().goal;
+        if goal == Goal::Stop {
             self.include_leftovers_in_stop();
         }
 
-        if aim == Goal::Stop && (self.type_stop_input() || self.drain_listener()) {
+        if goal == Goal::Stop && (self.type_stop_input() || self.drain_listener()) {
             return Step::Signalled;
         }
-        if aim != Goal::Stop || self.plan().stop.command.is_none() {
+        if goal != Goal::Stop || self.plan().stop.command.is_none() {
             return self.send_stop_signal();
         }
         self.lock().helper = Helper::Idle;
@@ -451,10 +455,10 @@ impl WorkerState {
     pub(super) fn begin_after_stop(self: &Arc<WorkerState>) {
         let plan = self.plan();
         let mut progress = self.lock();
-        let hooks = !plan.after_stop.is_empty();
-        let own = plan.after_stop.iter().any(|command| is_internal_hook(command));
-        if own || progress.rare.is_some() {
-            progress.rare().cleanup_deadline = own.then(|| clock::now() + TIDYING);
+        let has_hooks = !plan.after_stop.is_empty();
+        let has_internal_hook = plan.after_stop.iter().any(|command| is_internal_hook(command));
+        if has_internal_hook || progress.rare.is_some() {
+            progress.rare().cleanup_deadline = has_internal_hook.then(|| clock::now() + TIDYING);
             progress.rare().queue_time = Default::default();
         }
         let is_requested = progress.goal > Goal::Run;
@@ -462,7 +466,7 @@ impl WorkerState {
 
         if is_requested && has_after_stop(&plan) {
             self.report(WorkerEvent::AfterStopBegan);
-        } else if !is_requested && hooks {
+        } else if !is_requested && has_hooks {
             self.limit_after_stop(None);
         }
     }
@@ -472,14 +476,15 @@ impl WorkerState {
         self: &Arc<WorkerState>,
         limit: Option<Duration>,
     ) -> Option<Duration> {
-        let own = self.plan().after_stop.iter().any(|command| is_internal_hook(command));
+        let has_internal_hook =
+            self.plan().after_stop.iter().any(|command| is_internal_hook(command));
         let for_container = self.container_stop_time().unwrap_or_default();
         let time = self.shutdown().map(|time| match for_container {
             Duration::ZERO => after_stop_timeout(time),
             _ => after_stop_timeout(time).max(TIDYING).saturating_add(for_container),
         });
         let time = time.into_iter().chain(limit).min()?;
-        let time = if own { time.max(TIDYING) } else { time };
+        let time = if has_internal_hook { time.max(TIDYING) } else { time };
 
         let began = self.lock().lazy.since;
         self.start_hook_timeout(time, began);
@@ -489,9 +494,10 @@ impl WorkerState {
     fn step_after_stop(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
         let plan = self.plan();
         // A cleanup with missing variables could do damage.
-        let hook = plan.after_stop.get(n).filter(|_| self.child.plan.environment_refusal.is_none());
-        let (aim, helper) = self.goal_and_helper();
-        let is_late = aim == Goal::Kill || self.lock().hooks_timed_out;
+        let lacks_variables = self.child.plan.environment_refusal.is_some();
+        let hook = if lacks_variables { None } else { plan.after_stop.get(n) };
+        let (goal, helper) = self.goal_and_helper();
+        let is_late = goal == Goal::Kill || self.lock().hooks_timed_out;
 
         let is_refused = matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
         let has_succeeded = matches!(helper, Helper::Finished(Ok(ExitStatus::Code(0))));
@@ -520,6 +526,7 @@ impl WorkerState {
         }
 
         let has_capacity = self.context.os.start_capacity() > 0;
+        // The first arm that matches has precedence.
         let next = match (helper, hook) {
             (_, None) => Some(Step::KillingLeftovers),
             (Helper::Idle, Some(command)) if is_late && !has_capacity => {
@@ -548,43 +555,11 @@ impl WorkerState {
             (Helper::Idle, Some(command)) if has_capacity && !self.close_logs_for(n, command) => {
                 None
             }
-            (Helper::Idle, Some(command)) => {
-                let progress = self.lock();
-                let additions = progress.outcome.as_ref().map(|end| {
-                    let asked = aim > Goal::Run;
-                    commands::exit_variables(&self.child.plan, end, asked, progress.killed)
-                });
-                drop(progress);
-                let mut additions = additions.unwrap_or_default();
-                additions.extend(self.container_cleanup_variables(n));
-                self.start_step_helper(Hook::AfterStop(n), command, additions)
-            }
+            (Helper::Idle, Some(command)) => self.start_after_stop_hook(n, command, goal),
             (Helper::Finished(end), Some(command)) => {
-                match cleanup_result(command, end, self.take_mount_failure()) {
-                    Ok(()) => {
-                        if unmount_target(command).is_some() {
-                            self.finish_unmount();
-                        }
-                        if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
-                            failed_hooks::record_success(run, &self.child.path, n);
-                        }
-                        Some(Step::AfterStopHook(n + 1))
-                    }
-                    Err(why) => {
-                        self.report_failed_cleanup(n, command, why);
-                        // The hooks of a disk could take the device away from under its file
-                        // system.
-                        let is_unmount = unmount_target(command).is_some();
-                        Some(if is_unmount {
-                            Step::KillingLeftovers
-                        } else {
-                            Step::AfterStopHook(n + 1)
-                        })
-                    }
-                }
+                Some(self.finish_after_stop_hook(n, command, end))
             }
         };
-
         if next == Some(Step::AfterStopHook(1)) && plan.after_stop.len() > 1 {
             self.limit_hooks_after_container();
         }
@@ -594,6 +569,47 @@ impl WorkerState {
             None => {}
         }
         next
+    }
+
+    fn start_after_stop_hook(
+        self: &Arc<WorkerState>,
+        n: usize,
+        command: &[String],
+        goal: Goal,
+    ) -> Option<Step> {
+        let progress = self.lock();
+        let is_requested = goal > Goal::Run;
+        let mut additions = match &progress.outcome {
+            Some(end) => {
+                commands::exit_variables(&self.child.plan, end, is_requested, progress.killed)
+            }
+            None => Vec::new(),
+        };
+        drop(progress);
+        additions.extend(self.container_cleanup_variables(n));
+        self.start_step_helper(Hook::AfterStop(n), command, additions)
+    }
+
+    /// Records the result of the `after_stop` hook `n`, and returns the next step.
+    fn finish_after_stop_hook(
+        self: &Arc<WorkerState>,
+        n: usize,
+        command: &Vec<String>,
+        end: Result<ExitStatus, Box<SpawnError>>,
+    ) -> Step {
+        let is_unmount = unmount_target(command).is_some();
+        if let Err(why) = cleanup_result(command, end, self.take_mount_failure()) {
+            self.report_failed_cleanup(n, command, why);
+            // The hooks of a disk could take the device away from under its file system.
+            return if is_unmount { Step::KillingLeftovers } else { Step::AfterStopHook(n + 1) };
+        }
+        if is_unmount {
+            self.finish_unmount();
+        }
+        if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
+            failed_hooks::record_success(run, &self.child.path, n);
+        }
+        Step::AfterStopHook(n + 1)
     }
 
     fn report_failed_cleanup(&self, hook: usize, command: &[String], why: String) {
@@ -661,7 +677,9 @@ impl WorkerState {
             stream.end();
             stream.close_files();
         }
-        if let (true, Some(server)) = (self.wants_notify(), &self.context.notify) {
+        if self.wants_notify()
+            && let Some(server) = &self.context.notify
+        {
             server.mute(&self.child.path);
         }
         if let Some(Probe::Fd(_)) = self.child.plan.ready {
@@ -704,8 +722,8 @@ impl WorkerState {
     }
 
     fn goal_and_helper(&self) -> (Goal, Helper) {
-        let aim = self.lock().goal;
-        (aim, self.take_helper())
+        let goal = self.lock().goal;
+        (goal, self.take_helper())
     }
 
     /// Returns the state of the helper process, such as a hook. Taking its result makes the helper

@@ -42,9 +42,10 @@ impl Throttle {
     pub(super) fn report(self: &Arc<Throttle>, event: WorkerEvent) {
         let mut state = self.state.locked();
         state.latest = Some(event);
-        if std::mem::replace(&mut state.is_paused, true) {
+        if state.is_paused {
             return;
         }
+        state.is_paused = true;
         self.send(&mut state);
         drop(state);
 
@@ -68,7 +69,9 @@ impl Throttle {
     }
 
     fn send(&self, state: &mut State) {
-        if let (Some(event), Some(worker)) = (state.latest.take(), self.worker.upgrade()) {
+        if let Some(event) = state.latest.take()
+            && let Some(worker) = self.worker.upgrade()
+        {
             worker.report(event);
         }
     }

@@ -30,8 +30,10 @@ impl WorkerState {
     /// is bare.
     pub(super) fn may_run_before_mount(&self, next: usize, point: &MountPoint) -> bool {
         let plan = &self.child.plan;
+        if plan.tree_has_mounts {
+            return false;
+        }
         let may_prepare_mount = match plan.before_start.get(next) {
-            _ if plan.tree_has_mounts => return false,
             Some(hook) => Words::of(hook, plan).may_prepare(point),
             // A one-shot may unlock a disk that another child mounts, and have inherited
             // directories on it.

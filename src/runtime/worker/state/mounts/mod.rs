@@ -88,6 +88,7 @@ impl Disks {
     /// mount point.
     pub(super) fn in_the_way_of(&self, hook: &[String]) -> Option<Arc<str>> {
         let point = fstab::resolve(&unmount_target(hook)?);
+        // No service is in the way if nothing is mounted there.
         mounts::at(&mounts::read().ok()?, &point)?;
 
         let users: Vec<Arc<WorkerState>> =
@@ -115,9 +116,10 @@ impl WorkerState {
         self: &Arc<WorkerState>,
         is_exit_queued: impl Fn(&str) -> bool,
     ) {
-        let Some(point) = self.awaited_mount().filter(|_| self.child.plan.tree_has_mounts) else {
+        let Some(point) = self.awaited_mount() else { return };
+        if !self.child.plan.tree_has_mounts {
             return;
-        };
+        }
         let tree = ChildPath::new(&self.child.path).tree();
         let plans = self.context.plans.load();
         let mut workers = plans.iter().flat_map(|plan| plan.workers_within(tree));
@@ -188,7 +190,9 @@ impl WorkerState {
                 if has_changed || retry_at.is_some_and(|at| at <= clock::now()) {
                     worker.update(|progress| {
                         progress.rare().mount_wait = None;
-                        progress.rare().not_ready.take_if(|_| has_changed);
+                        if has_changed {
+                            progress.rare().not_ready = None;
+                        }
                     });
                     return worker.report(WorkerEvent::ProbeFailed);
                 }
@@ -223,8 +227,8 @@ impl WorkerState {
             let _closed = record.close_logs_below(&points).await;
             if let Some(worker) = worker.upgrade() {
                 worker.update(|progress| {
-                    for it in &mut progress.rare().log_closures {
-                        it.is_complete = true;
+                    for closure in &mut progress.rare().log_closures {
+                        closure.is_complete = true;
                     }
                 });
             }

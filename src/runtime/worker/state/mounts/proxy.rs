@@ -79,8 +79,9 @@ impl WorkerState {
         self.spare_mount_daemons(false);
         self.report(WorkerEvent::Status(String::new()));
 
-        let (os, path, generation) =
-            (self.context.os.clone(), self.child.path.clone(), self.generation.0);
+        let os = self.context.os.clone();
+        let path = self.child.path.clone();
+        let generation = self.generation.0;
         let worker = Arc::downgrade(self);
         let mut progress = self.lock();
         let waiter = spawn(async move {

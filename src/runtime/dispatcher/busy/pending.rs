@@ -140,7 +140,7 @@ impl PendingOperation {
     /// Returns its entry in the list of waits.
     pub(super) fn describe(&self) -> OpenWait {
         let Interruption { operation, path, who } = &self.interruption;
-        let services = [&self.awaited[..], &self.remote].concat();
+        let services = self.awaited.iter().chain(&self.remote).cloned().collect::<Vec<_>>();
 
         OpenWait {
             id: self.id.clone(),
