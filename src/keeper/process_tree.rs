@@ -248,8 +248,9 @@ mod tests {
         let marks = [mark.into_bytes()];
         let all = process_tree(&[], &marks);
         let one = process_tree_among([asked].into_iter(), &[], &marks);
-        both.iter_mut()
-            .for_each(|child| child.kill().and_then(|()| child.wait()).map(drop).expect("reaped"));
+        for child in both.iter_mut() {
+            child.kill().and_then(|()| child.wait()).map(drop).expect("reaped");
+        }
         assert!(all.contains(&asked) && all.contains(&other), "{asked} {other} of {all:?}");
         assert_eq!(one, [asked]);
     }

@@ -171,7 +171,9 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     apply(&bed, &["--no-wait"], 78);
     apply(&bed, &["project/shop.toml"], 0);
 
-    leftovers.iter().for_each(|file| fs::remove_file(file).expect("the file is there"));
+    for file in leftovers.iter() {
+        fs::remove_file(file).expect("the file is there");
+    }
     bed.write("trees/wiki.toml", WIKI);
     apply(&bed, &[], 0);
     bed.wait_until_up();

@@ -458,7 +458,9 @@ impl Drop for Bed {
             if left.is_empty() || deadline.has_passed() {
                 break;
             }
-            left.into_iter().for_each(|pid| kill(pid, libc::SIGKILL));
+            for pid in left {
+                kill(pid, libc::SIGKILL);
+            }
             sleep(Duration::from_millis(20));
         }
         self.remove_cgroups();

@@ -302,7 +302,9 @@ mod tests {
             std::fs::write(&file, text).expect("it can be written");
             file
         };
-        files.iter().for_each(|(name, text)| drop(write(name, text)));
+        for (name, text) in files.iter() {
+            write(name, text);
+        }
         let file = write("compose.yaml", &format!("name: shop\nservices:\n{services}"));
         let environment = BTreeMap::from([("HOME".to_owned(), "/home/ana".to_owned())]);
         let tree = Some(directory.path().to_owned());

@@ -43,7 +43,9 @@ fn requests_survive_encoding_and_decoding() {
     ];
 
     let mut message = Message::default();
-    orders.iter().for_each(|o| message.order(o));
+    for o in orders.iter() {
+        message.order(o);
+    }
 
     let mut records = Records::of(message.bytes()).unwrap();
     for order in &orders {
@@ -87,7 +89,9 @@ fn reports_survive_encoding_and_decoding() {
     ];
 
     let mut message = Message::default();
-    reports.iter().for_each(|r| message.report(r));
+    for r in reports.iter() {
+        message.report(r);
+    }
 
     let mut records = Records::of(message.bytes()).unwrap();
     for report in &reports {

@@ -219,7 +219,9 @@ mod tests {
     #[test]
     fn events_survive_a_round_trip() {
         let mut packed = PackedEvents::default();
-        facts().iter().for_each(|fact| packed.push(fact, &fact.fields_as_json()));
+        for fact in facts().iter() {
+            packed.push(fact, &fact.fields_as_json());
+        }
         assert_eq!(read(&packed), facts());
         assert!(packed.contains(3) && !packed.contains(1000));
     }
@@ -228,7 +230,9 @@ mod tests {
     fn the_oldest_events_are_removed_first_and_their_space_reclaimed() {
         let mut packed = PackedEvents::default();
         for round in 0..100 {
-            facts().iter().for_each(|fact| packed.push(fact, &fact.fields_as_json()));
+            for fact in facts().iter() {
+                packed.push(fact, &fact.fields_as_json());
+            }
             (0..facts().len()).filter(|_| round > 0).for_each(|_| packed.pop_front());
         }
         assert_eq!((packed.len(), read(&packed)), (facts().len(), facts()));

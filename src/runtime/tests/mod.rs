@@ -193,7 +193,9 @@ async fn no_event_of_today_needs_the_decoder_of_earlier_releases() {
     let check = |handle: &Handle, kind: &str| {
         let events = handle.record().facts("");
         assert!(events.iter().any(|event| event.kind == kind), "no {kind}: {events:?}");
-        events.iter().for_each(|event| assert!(!event.needs_fallback(), "{event:?}"));
+        for event in events.iter() {
+            assert!(!event.needs_fallback(), "{event:?}");
+        }
     };
 
     let group =

@@ -69,11 +69,17 @@ fn data_caches_version_control_and_configuration_are_left_out() {
         ".git/HEAD",
         "app/__pycache__/a.pyc",
     ];
-    names.iter().for_each(|name| write(dir, name, "data"));
+    for name in names.iter() {
+        write(dir, name, "data");
+    }
     let archives = [".out.rotated", "out.2.gz", "app/b.log-20260101.gz", "app/b.log.2026-01-01"];
-    archives.iter().for_each(|name| write(dir, name, "data"));
+    for name in archives.iter() {
+        write(dir, name, "data");
+    }
     let side_files = ["app/a.db-wal", "app/b.sqlite3-shm", "app/c.sqlite-journal"];
-    side_files.iter().for_each(|name| write(dir, name, "data"));
+    for name in side_files.iter() {
+        write(dir, name, "data");
+    }
     write(dir, "env", "A=2");
     write(dir, "t.d/layer.toml", "intensity = 9");
     for (target, link) in

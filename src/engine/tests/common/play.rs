@@ -51,7 +51,9 @@ pub fn check(tree: &str, script: &str) {
 #[track_caller]
 pub fn check_apply(tree: &str, plans: &[(&str, &str)], script: &str) -> ScriptRunner {
     let mut stage = ScriptRunner::new(tree);
-    plans.iter().for_each(|(name, plan)| stage.add_plan(name, plan));
+    for (name, plan) in plans.iter() {
+        stage.add_plan(name, plan);
+    }
     run_script(stage, script)
 }
 

@@ -80,7 +80,9 @@ fn a_service_keeps_running_while_its_migration_waits_for_an_unrelated_group() {
     let mut stage =
         check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
 
-    ["web exit 0", "step exit 0", "web started"].into_iter().for_each(|input| stage.input(input));
+    for input in ["web exit 0", "step exit 0", "web started"] {
+        stage.input(input);
+    }
     assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start web");
     assert!(!stage.engine.is_applying());
 }
@@ -129,9 +131,9 @@ fn a_one_shot_waits_for_a_rolling_restart_while_the_service_behind_it_keeps_runn
         let children = format!("{POOL}; {STEP} {pool}; worker t/proxy KEY {step}");
         let mut stage = check(root, &children, "boot, step exit 0", &steps);
 
-        ["proxy exit 0", "step exit 0", "proxy started"]
-            .into_iter()
-            .for_each(|input| stage.input(input));
+        for input in ["proxy exit 0", "step exit 0", "proxy started"] {
+            stage.input(input);
+        }
         assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start proxy");
         assert!(!stage.engine.is_applying());
     }
@@ -176,9 +178,9 @@ fn a_busy_instance_that_is_only_listed_earlier_keeps_no_service_down() {
         let boot = format!("boot, migrate exit 0, step exit 0, {a} guarded, {b} guarded");
         let mut stage = check("", &children, &boot, &[("apply of new", "ask web 5000")]);
 
-        ["web exit 0", "migrate exit 0", "step exit 0"]
-            .into_iter()
-            .for_each(|input| stage.input(input));
+        for input in ["web exit 0", "migrate exit 0", "step exit 0"] {
+            stage.input(input);
+        }
         assert_eq!(stage.take_output(), "start migrate, start step, start web");
         play(&mut stage, &[(&format!("web started, {a} idle"), &format!("ask {a} 5000"))]);
     }
@@ -192,9 +194,9 @@ fn a_pool_that_is_queued_behind_a_busy_instance_keeps_no_service_down() {
     let boot = "boot, migrate exit 0, step exit 0, a guarded, b guarded";
     let mut stage = check("", &children, boot, &[("apply of new", "ask web 5000")]);
 
-    ["web exit 0", "migrate exit 0", "step exit 0"]
-        .into_iter()
-        .for_each(|input| stage.input(input));
+    for input in ["web exit 0", "migrate exit 0", "step exit 0"] {
+        stage.input(input);
+    }
     assert_eq!(stage.take_output(), "start migrate, start step, start web");
     play(&mut stage, &[("web started, a idle", "ask a 5000")]);
 }
@@ -203,9 +205,9 @@ fn a_pool_that_is_queued_behind_a_busy_instance_keeps_no_service_down() {
 fn a_new_or_renamed_service_does_not_wait_for_a_busy_instance_that_is_only_listed_earlier() {
     let mut stage = ScriptRunner::new(&tree("", &format!("{POOL}; {STEP}; worker t/web"), ""));
     stage.add_plan("new", &tree("", &format!("{POOL}; {STEP}; worker t/site"), "key=1"));
-    ["boot", "step exit 0", "a guarded", "b guarded"]
-        .into_iter()
-        .for_each(|input| stage.input(input));
+    for input in ["boot", "step exit 0", "a guarded", "b guarded"] {
+        stage.input(input);
+    }
     stage.take_output();
 
     play(
@@ -403,7 +405,9 @@ fn a_step_that_has_run_holds_nothing_back() {
             let mut stage = check(root, &children, &format!("boot, {path} exit 0"), &[]);
             stage.engine.expect_trials(vec![(format!("t/{path}"), Trial::AlreadyRun)]);
 
-            ["apply of new", "web exit 0"].into_iter().for_each(|input| stage.input(input));
+            for input in ["apply of new", "web exit 0"] {
+                stage.input(input);
+            }
             stage.take_output();
             play(&mut stage, &[("at 1000", "start web")]);
         }

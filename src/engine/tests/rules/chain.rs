@@ -132,7 +132,9 @@ fn the_stop_order_outlasts_several_removed_children() {
     );
     for daemon_dies in [false, true] {
         let mut stage = ScriptRunner::new(&tree);
-        ["boot", "m exit 0", "n exit 0"].iter().for_each(|step| stage.input(step));
+        for step in ["boot", "m exit 0", "n exit 0"] {
+            stage.input(step);
+        }
         if daemon_dies {
             stage = stage.succeed(&tree);
         }

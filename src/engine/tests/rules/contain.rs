@@ -272,7 +272,9 @@ fn only_a_tree_without_trials_retries_the_failed_starts_of_an_apply() {
         stage.add_plan("new", &tree.replace("t/a", "t/a key=1"));
         stage.engine.use_trials("t", false);
         stage.engine.use_trials("t", has_trials);
-        ["boot", "apply of new", "a exit 0", "a started"].iter().for_each(|step| stage.input(step));
+        for step in ["boot", "apply of new", "a exit 0", "a started"] {
+            stage.input(step);
+        }
         stage.take_output();
         stage.input("a exit 1");
         assert_eq!(stage.take_output(), expected);

@@ -291,8 +291,12 @@ fn the_impact_of_a_request_names_the_followers() {
     assert_eq!(impact(&site, Verb::Stop { with_dependents: false }), ["", "t/c", "t/other"]);
     assert_eq!(impact(&site, Verb::Start), ["", "", ""]);
 
-    ["m: stop", "c exit 0", "m exit 0"].into_iter().for_each(|line| site.input(line));
+    for line in ["m: stop", "c exit 0", "m exit 0"] {
+        site.input(line);
+    }
     assert_eq!(impact(&site, Verb::Start), ["t/c", "", ""]);
-    ["n: stop", "n exit 0"].into_iter().for_each(|line| site.input(line));
+    for line in ["n: stop", "n exit 0"] {
+        site.input(line);
+    }
     assert_eq!(impact(&site, Verb::Start), ["", "", ""]);
 }

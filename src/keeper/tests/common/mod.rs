@@ -98,7 +98,9 @@ impl Drop for Bed {
             }
             let left = children(self.keeper.id());
             self.signal(libc::SIGKILL);
-            left.into_iter().for_each(|pid| kill(pid, libc::SIGKILL));
+            for pid in left {
+                kill(pid, libc::SIGKILL);
+            }
             let _ = self.keeper.wait();
         }
         let _ = fs::remove_dir_all(&self.dir);

@@ -9,9 +9,9 @@ pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
     let replay_records = |records: &[LogRecord], tail: &[u8]| -> RestoredState {
         let mut bytes = Vec::new();
         append_record(&mut bytes, &owner).expect("a header can be written");
-        records
-            .iter()
-            .for_each(|record| append_record(&mut bytes, record).expect("a record can be written"));
+        for record in records.iter() {
+            append_record(&mut bytes, record).expect("a record can be written");
+        }
         bytes.extend(tail);
         replay(&bytes, &owner, false)
     };
@@ -21,7 +21,9 @@ pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
         lines.iter().filter_map(|line| serde_json::from_slice(line).ok()).collect();
     let state = replay_records(&records, &[]);
     let mut direct = RestoredState::default();
-    records.into_iter().for_each(|record| direct.apply(record));
+    for record in records {
+        direct.apply(record);
+    }
     assert_eq!(state, direct);
 
     let compacted = LogRecord {

@@ -417,7 +417,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [root, about, out, bin] =
             ["root", "about", "out", "bin"].map(|name| dir.path().join(name));
-        [&root, &about, &out, &bin].iter().for_each(|path| fs::create_dir(path).unwrap());
+        for path in [&root, &about, &out, &bin] {
+            fs::create_dir(path).unwrap();
+        }
         for (file, text) in [("name", "t"), ("version", "1"), ("arch", "all")] {
             fs::write(about.join(file), text).unwrap();
         }
