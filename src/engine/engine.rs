@@ -35,12 +35,16 @@ use std::hash::{BuildHasherDefault, Hasher};
 #[derive(Clone, Debug)]
 pub struct Engine {
     pub(crate) now: Time,
+
+    // Records
     pub(crate) paths: PathTable,
     pub(crate) child: Children,
     pub(crate) nodes: Nodes,
     pub(crate) trees: Vec<Tree>,
     /// The child of each current generation.
     pub(crate) generations: HashMap<Gen, ChildIndex, BuildHasherDefault<GenHasher>>,
+
+    // Work in progress
     pub(crate) timers: Timers,
     pub(crate) queued: Queued,
     /// Supervisors that have been woken and have not run yet.
@@ -52,6 +56,8 @@ pub struct Engine {
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// The unanswered [`Input::RemoveChild`] requests.
     pub(crate) removals: HashMap<ReqId, Removal>,
+
+    // Settings of the embedder
     /// See [`Input::UseJointStops`].
     pub(crate) uses_joint_stops: bool,
     /// Trial states to set once the next plan has created their paths.
@@ -62,11 +68,15 @@ pub struct Engine {
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
     /// The generations that a rolling restart stops only with the embedder's permission.
     pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
+
+    // Order and dependencies
     /// The applies that have to order the work of several supervisors, at most one for each tree.
     pub(crate) apply_orders: Vec<ApplyOrder>,
     pub(crate) suspicions: Suspicions,
     pub(crate) followers: Followers,
     pub(crate) optional_waits: OptionalWaits,
+
+    // Counters
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -334,22 +344,22 @@ impl Engine {
 fn timer_is_valid(
     child: &Children,
     nodes: &Nodes,
-    places: &PathTable,
+    paths: &PathTable,
     at: Time,
     timer: TimerId,
     alarm: Alarm,
 ) -> bool {
     match (alarm, alarm.child()) {
         (_, Some(child_index)) => child[child_index].timer == timer,
-        (Alarm::Release(path), None) => places[path]
+        (Alarm::Release(path), None) => paths[path]
             .sticky
             .as_ref()
             .and_then(|sticky| sticky.hold)
             .is_some_and(|hold| hold.until == Some(at)),
         (Alarm::Stalled(node_index), None) => {
             let node = &nodes[node_index];
-            node.stall_check == at && !node.ops.is_empty()
-                || node.pending_swap().is_some_and(|swap| swap.review_at == Some(at))
+            let is_stall_check = node.stall_check == at && !node.ops.is_empty();
+            is_stall_check || node.pending_swap().is_some_and(|swap| swap.review_at == Some(at))
         }
         (_, None) => false,
     }

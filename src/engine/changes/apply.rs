@@ -213,21 +213,8 @@ impl Engine {
         let conflicting =
             self.find_operations(node_index, |op| !self.can_apply_beside(node_index, op, &part));
 
-        let waits = self.nodes[node_index].swap.take();
-        for child_index in waits.iter().flat_map(|swap| &swap.marked).copied() {
-            if self.is_child_of(child_index, node_index)
-                && self.child[child_index].mark
-                && matches!(
-                    self.child[child_index].state,
-                    ChildStatus::Up { .. } | ChildStatus::Starting
-                )
-            {
-                self.clear_stop_mark(child_index);
-                self.nodes[node_index].changed.push(child_index);
-            }
-        }
+        let earlier = self.cancel_pending_swap(node_index);
         self.nodes[node_index].roll = None;
-
         let Difference { removed, mut changed, along } =
             self.difference_in_round(node_index, &part);
         let rolling = self.children_to_roll(node_index, &part.sup, &changed);
@@ -239,8 +226,9 @@ impl Engine {
         // Children that an earlier part stopped, or is stopping, start with this part unless it
         // removes them.
         let mut to_start = Vec::new();
-        let (mut replaced, mut repeating) = (Vec::new(), Vec::new());
-        if let Some(swap) = waits {
+        let mut replaced = Vec::new();
+        let mut repeating = Vec::new();
+        if let Some(swap) = earlier {
             let on_its_way = |child_index: &ChildIndex| {
                 matches!(
                     self.child[*child_index].state,
@@ -260,48 +248,7 @@ impl Engine {
             self.child[child_index].desired = DesiredState::Up;
         }
 
-        for &child_index in &removed {
-            self.child[child_index].desired = DesiredState::Down;
-            self.child[child_index].incident = self.current_incident;
-            if self.child[child_index].state.is_live() {
-                self.record_fact(child_index, What::ByApply { what: ByApply::Stopped });
-            }
-        }
-
-        for &child_index in &changed {
-            self.child[child_index].desired = DesiredState::Up;
-            self.child[child_index].incident = self.current_incident;
-            self.clear_parked(child_index);
-            self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
-        }
-        for &(other, because) in &along {
-            self.child[other].desired = DesiredState::Up;
-            self.child[other].incident = self.current_incident;
-            if self.child[other].state.is_live() {
-                self.record_sibling_restart(other, because);
-            }
-        }
-        let follows = |item: &&Arc<ChildSpec>| !item.restart_with().is_empty();
-        let followers: HashSet<&str> =
-            part.sup.items.iter().filter(follows).map(|item| &*item.id).collect();
-        for &(other, _) in &along {
-            if followers.contains(&*self.child[other].item.id) {
-                self.mark_outdated(other);
-            }
-        }
-        self.unpark_changed_below(along.iter().map(|&(other, _)| other).collect(), &part.sup);
-
-        // The restart type in the new plan decides whether a child that stops now starts again.
-        let planned: HashMap<&str, Restart> =
-            part.sup.items.iter().map(|item| (&*item.id, item.restart)).collect();
-        for &child_index in changed.iter().chain(along.iter().map(|(other, _)| other)) {
-            let child = &mut self.child[child_index];
-            child.summary.restart =
-                planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
-            if child.state.is_live() {
-                child.history.count_restart();
-            }
-        }
+        self.prepare_affected_children(&part.sup, &removed, &changed, &along);
 
         to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
         replaced.retain(|&it| self.is_child_of(it, node_index) && !removed.contains(&it));
@@ -312,15 +259,7 @@ impl Engine {
         );
         let must_be_down: Vec<ChildIndex> =
             removed.into_iter().chain(to_start.iter().copied()).collect();
-        let mut live: Vec<ChildIndex> = must_be_down
-            .iter()
-            .copied()
-            .filter(|&child_index| self.child[child_index].state.is_live())
-            .collect();
-        live.sort_by_key(|&child_index| self.child[child_index].seq);
-        live.dedup();
-
-        let mut swap = Box::new(PendingSwap {
+        let swap = Box::new(PendingSwap {
             part,
             to_start,
             must_be_down,
@@ -331,6 +270,102 @@ impl Engine {
             review_at: None,
             early: Vec::new(),
         });
+
+        self.stop_before_swap(node_index, swap, &conflicting);
+        self.note_pending_swap(node_index);
+        self.schedule_early_starts(node_index);
+        self.mark_children_dirty(node_index);
+    }
+
+    /// In dependency order, takes the pending swap of an earlier part, and cancels its stops that
+    /// have not begun.
+    fn cancel_pending_swap(&mut self, node_index: NodeIndex) -> Option<Box<PendingSwap>> {
+        let earlier = self.nodes[node_index].swap.take();
+        for child_index in earlier.iter().flat_map(|swap| &swap.marked).copied() {
+            if self.is_child_of(child_index, node_index)
+                && self.child[child_index].mark
+                && matches!(
+                    self.child[child_index].state,
+                    ChildStatus::Up { .. } | ChildStatus::Starting
+                )
+            {
+                self.clear_stop_mark(child_index);
+                self.nodes[node_index].changed.push(child_index);
+            }
+        }
+        earlier
+    }
+
+    /// Records which children an apply removes and restarts, and sets their desired states. The
+    /// lists are those of a [`Difference`].
+    fn prepare_affected_children(
+        &mut self,
+        plan: &SupervisorSpec,
+        removed: &[ChildIndex],
+        changed: &[ChildIndex],
+        along: &[(ChildIndex, ChildIndex)],
+    ) {
+        for &child_index in removed {
+            self.child[child_index].desired = DesiredState::Down;
+            self.child[child_index].incident = self.current_incident;
+            if self.child[child_index].state.is_live() {
+                self.record_fact(child_index, What::ByApply { what: ByApply::Stopped });
+            }
+        }
+
+        for &child_index in changed {
+            self.child[child_index].desired = DesiredState::Up;
+            self.child[child_index].incident = self.current_incident;
+            self.clear_parked(child_index);
+            self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
+        }
+        for &(other, because) in along {
+            self.child[other].desired = DesiredState::Up;
+            self.child[other].incident = self.current_incident;
+            if self.child[other].state.is_live() {
+                self.record_sibling_restart(other, because);
+            }
+        }
+        let follows = |item: &&Arc<ChildSpec>| !item.restart_with().is_empty();
+        let followers: HashSet<&str> =
+            plan.items.iter().filter(follows).map(|item| &*item.id).collect();
+        for &(other, _) in along {
+            if followers.contains(&*self.child[other].item.id) {
+                self.mark_outdated(other);
+            }
+        }
+        self.unpark_changed_below(along.iter().map(|&(other, _)| other).collect(), plan);
+
+        // The restart type in the new plan decides whether a child that stops now starts again.
+        let planned: HashMap<&str, Restart> =
+            plan.items.iter().map(|item| (&*item.id, item.restart)).collect();
+        for &child_index in changed.iter().chain(along.iter().map(|(other, _)| other)) {
+            let child = &mut self.child[child_index];
+            child.summary.restart =
+                planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
+            if child.state.is_live() {
+                child.history.count_restart();
+            }
+        }
+    }
+
+    /// Begins to stop the running children that must be down for `swap`. In listed order, the new
+    /// operation takes over the `conflicting` ones.
+    fn stop_before_swap(
+        &mut self,
+        node_index: NodeIndex,
+        mut swap: Box<PendingSwap>,
+        conflicting: &[usize],
+    ) {
+        let mut live: Vec<ChildIndex> = swap
+            .must_be_down
+            .iter()
+            .copied()
+            .filter(|&child_index| self.child[child_index].state.is_live())
+            .collect();
+        live.sort_by_key(|&child_index| self.child[child_index].seq);
+        live.dedup();
+
         if self.nodes[node_index].by_dependencies() {
             live.retain(|&child_index| !self.is_being_cancelled(child_index));
             for child_index in live.into_iter().rev() {
@@ -351,12 +386,8 @@ impl Engine {
                 incident: self.current_incident,
                 ..Op::default()
             };
-            self.merge_operations(node_index, op, &conflicting);
+            self.merge_operations(node_index, op, conflicting);
         }
-
-        self.note_pending_swap(node_index);
-        self.schedule_early_starts(node_index);
-        self.mark_children_dirty(node_index);
     }
 
     /// Leaves a parked child down, with an empty restart window, so that it can be started.
@@ -385,7 +416,7 @@ impl Engine {
                 planned.get(&*self.child[supervisor].item.id).and_then(|item| item.supervisor());
             let (Some(node_index), Some(new)) = (self.child[supervisor].sub, new) else { continue };
 
-            for item in new.items.iter().filter(|_| !new.is_pool()) {
+            for item in new.planned_children() {
                 let child = self.child_by_id(node_index, &item.id);
                 if let Some(child_index) = child.filter(|&it| self.is_retried_by(it, item)) {
                     self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = None);
@@ -462,12 +493,9 @@ impl Engine {
 
     /// Forgets the children that are down and no longer planned.
     pub(super) fn drop_removed(&mut self, node_index: NodeIndex, part: &ApplyPart) {
-        let removed = self.difference(node_index, &part.sup, &part.token).removed;
-        for child_index in removed
-            .into_iter()
-            .filter(|&child_index| !self.child[child_index].state.is_live())
-            .collect::<Vec<ChildIndex>>()
-        {
+        let mut removed = self.difference(node_index, &part.sup, &part.token).removed;
+        removed.retain(|&child_index| !self.child[child_index].state.is_live());
+        for child_index in removed {
             self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
             self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
             self.remove_from_operation(child_index);
@@ -487,12 +515,8 @@ impl Engine {
         let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
-            let known: HashMap<&str, &ChildSpec> = old
-                .items
-                .iter()
-                .filter(|_| !old.is_pool())
-                .map(|item| (&*item.id, &**item))
-                .collect();
+            let known: HashMap<&str, &ChildSpec> =
+                old.planned_children().iter().map(|item| (&*item.id, &**item)).collect();
             for (at, item) in part.sup.items.iter().enumerate() {
                 if let Some(place) = self.paths.below(self.nodes[node_index].path, &item.id) {
                     self.paths[place].nth = at as u32;
@@ -816,9 +840,9 @@ impl Engine {
     /// freed with the child.
     fn update_planned_paths(&mut self, place: PathId, old: &SupervisorSpec, new: &SupervisorSpec) {
         let planned: HashMap<&str, &ChildSpec> =
-            new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, &**item)).collect();
+            new.planned_children().iter().map(|item| (&*item.id, &**item)).collect();
         let mut before: HashMap<&str, &ChildSpec> = HashMap::new();
-        for item in old.items.iter().filter(|_| !old.is_pool()) {
+        for item in old.planned_children() {
             before.insert(&item.id, item);
             if !planned.contains_key(&*item.id)
                 && let Some(gone) = self.paths.below(place, &item.id)
@@ -826,7 +850,7 @@ impl Engine {
                 self.remove_planned_path(gone);
             }
         }
-        for (at, item) in new.items.iter().enumerate().filter(|_| !new.is_pool()) {
+        for (at, item) in new.planned_children().iter().enumerate() {
             let below = self.intern_planned_path(place, at, item);
             self.paths[below].dynamic = false;
             let empty = SupervisorSpec::empty();

@@ -90,10 +90,10 @@ impl Engine {
             |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
 
         if old.is_pool() || new.is_pool() {
-            let (a, b) = (&old.items.first(), &new.items.first());
+            let templates = old.items.first().zip(new.items.first());
             let same = old.is_pool()
                 && new.is_pool()
-                && a.zip(*b).is_some_and(|(a, b)| a.id == b.id && alike(a, b));
+                && templates.is_some_and(|(a, b)| a.id == b.id && alike(a, b));
             for child_index in self.children(node_index) {
                 if !same {
                     difference.removed.push(child_index);
@@ -301,10 +301,10 @@ impl Engine {
         let what = Outlook::Starts;
         let mut prospects =
             vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
-        for item in
-            root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items)
-        {
-            self.preview_new_child(&root.id, item, &mut prospects);
+        if let Some(sup) = root.supervisor() {
+            for item in sup.planned_children() {
+                self.preview_new_child(&root.id, item, &mut prospects);
+            }
         }
         prospects
     }
@@ -410,7 +410,7 @@ impl Engine {
 
         let was = &self.nodes[node_index].sup;
         let mut listed = HashSet::new();
-        for item in new.items.iter().filter(|_| !new.is_pool()) {
+        for item in new.planned_children() {
             match self.child_by_id(node_index, &item.id) {
                 Some(child_index) if removed.contains(&child_index) => {
                     listed.insert(child_index);
@@ -503,7 +503,7 @@ impl Engine {
         prospects: &mut Vec<Prospect>,
     ) {
         let items: HashMap<&str, &Arc<ChildSpec>> =
-            new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
+            new.planned_children().iter().map(|item| (&*item.id, item)).collect();
 
         let mut upwards =
             std::iter::successors(self.nodes[node_index].child, |&below| self.node_of(below).child);
@@ -533,7 +533,7 @@ impl Engine {
             self.preview_child(child_index, &item, &what, &ApplyToken::default(), prospects);
         }
 
-        for item in new.items.iter().filter(|item| !new.is_pool() && !there.contains(&*item.id)) {
+        for item in new.planned_children().iter().filter(|item| !there.contains(&*item.id)) {
             self.preview_new_child(&self.paths.spell(above), item, prospects);
         }
     }
@@ -544,7 +544,7 @@ impl Engine {
         new: &SupervisorSpec,
         prospects: &mut Vec<Prospect>,
     ) {
-        for item in new.items.iter().filter(|_| !new.is_pool()) {
+        for item in new.planned_children() {
             self.preview_new_child(&self.paths.spell(above), item, prospects);
         }
     }
@@ -572,9 +572,10 @@ impl Engine {
             key: None,
             in_turn: false,
         });
-        if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts)
+        if let Some(sup) = item.supervisor()
+            && what == Outlook::Starts
         {
-            for item in &sup.items {
+            for item in sup.planned_children() {
                 self.preview_new_child(&path, item, prospects);
             }
         }

@@ -78,7 +78,8 @@ impl Engine {
         if swap.review_at.take_if(|at| *at <= self.now).is_none() {
             return false;
         }
-        let (part, mut to_start) = (swap.part.clone(), swap.to_start.clone());
+        let part = swap.part.clone();
+        let mut to_start = swap.to_start.clone();
         let planned = part.sup.items.iter().map(|item| (&*item.id, &**item)).collect();
         if !self.can_install_early(node_index, &part, &planned) {
             return false;

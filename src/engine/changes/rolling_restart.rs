@@ -106,8 +106,8 @@ impl Engine {
 
     /// Gives up the rolling restart that waits for this generation.
     pub(crate) fn cancel_roll(&mut self, generation: Gen) {
-        if let Some(&child_index) =
-            self.generations.get(&generation).filter(|_| self.is_roll_waiting(generation))
+        if let Some(&child_index) = self.generations.get(&generation)
+            && self.is_roll_waiting(generation)
         {
             let node_index = self.child[child_index].node;
             self.nodes[node_index].roll = None;
@@ -342,10 +342,12 @@ impl Engine {
             self.is_child_of(*child_index, node_index)
                 && self.has_failed_trial(self.child[*child_index].path)
         };
-        let failed = roll
-            .canary
-            .filter(|child_index| has_failed(child_index) && !roll.awaited.contains(child_index));
-        roll.awaited.extend(failed);
+        if let Some(canary) = roll.canary
+            && has_failed(&canary)
+            && !roll.awaited.contains(&canary)
+        {
+            roll.awaited.push(canary);
+        }
         roll.awaited.retain(is_awaited);
 
         if !roll.awaited.is_empty() {
@@ -357,11 +359,11 @@ impl Engine {
         }
 
         while let Some((child_index, generation)) = roll.remaining.pop_front() {
-            let still = self.is_child_of(child_index, node_index)
+            let is_still_due = self.is_child_of(child_index, node_index)
                 && self.is_current(child_index, generation)
                 && self.child[child_index].key != self.child[child_index].wanted_key
                 && self.restarts_on_key_change(child_index, self.child[child_index].item.restart);
-            if !still {
+            if !is_still_due {
                 continue;
             }
             let is_early = self.await_turn_in_apply(child_index);

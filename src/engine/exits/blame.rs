@@ -202,8 +202,9 @@ impl Engine {
         let child_index = *self.generations.get(&generation)?;
         let child = &self.child[child_index];
 
-        (child.worker().is_some() && child.state == (ChildStatus::Up { ready: true }))
-            .then_some(child_index)
+        let is_ready_worker =
+            child.worker().is_some() && child.state == (ChildStatus::Up { ready: true });
+        is_ready_worker.then_some(child_index)
     }
 
     /// Returns whether a health check that the last failure of `child_index` has prompted is under

@@ -39,13 +39,13 @@ impl Engine {
             self.remove_from_operation(child_index);
             self.drop_child(child_index);
         }
-        match status.filter(|_| ends) {
-            Some(status) => {
-                self.stop_tree(tree, TreeEnd::Essential(status));
-                true
-            }
-            None => false,
+        if let Some(status) = status
+            && ends
+        {
+            self.stop_tree(tree, TreeEnd::Essential(status));
+            return true;
         }
+        false
     }
 
     pub(crate) fn is_init_step(&self, child_index: ChildIndex) -> bool {

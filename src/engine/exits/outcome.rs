@@ -61,7 +61,8 @@ impl Engine {
         child.key = child.wanted_key;
         let path = child.path;
         child.history.generation = generation;
-        let first = !std::mem::replace(&mut child.history.started, true);
+        let first = !child.history.started;
+        child.history.started = true;
 
         self.set_state(child_index, ChildStatus::Starting);
         self.record_fact(child_index, What::Starting);
@@ -202,10 +203,10 @@ impl Engine {
     }
 
     /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child
-    /// declined, or an operator cancelled the start (`by_hand`). The specification is kept.
-    fn finish_without_process(&mut self, child_index: ChildIndex, reply: Reply, by_hand: bool) {
+    /// declined, or an operator cancelled the start (`by_operator`). The specification is kept.
+    fn finish_without_process(&mut self, child_index: ChildIndex, reply: Reply, by_operator: bool) {
         self.cancel_timer(child_index);
-        if by_hand {
+        if by_operator {
             self.reply_to_waiters(
                 child_index,
                 |of| of == WaitKind::OperatorStart,
@@ -216,17 +217,20 @@ impl Engine {
         self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
         self.child[child_index].at = self.now;
         // A start that an operator cancelled has not done its work.
-        self.set_state(child_index, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
+        self.set_state(
+            child_index,
+            if by_operator { ChildStatus::Down } else { ChildStatus::Done },
+        );
         let path = self.child[child_index].path;
         if self.is_root(child_index) {
             self.report_tree_ended(child_index);
-        } else if !by_hand {
+        } else if !by_operator {
             self.handle_final_exit(child_index);
         } else if self.is_dropped_when_down(child_index) {
             self.remove_from_operation(child_index);
             self.drop_child(child_index);
         }
-        self.set_drop_reason(path, if by_hand { Reason::Shutdown } else { Reason::Normal });
+        self.set_drop_reason(path, if by_operator { Reason::Shutdown } else { Reason::Normal });
     }
 
     pub(crate) fn remove_from_operation(&mut self, child_index: ChildIndex) {
@@ -451,7 +455,11 @@ impl Engine {
                     && !self.is_held(child_index)
                     && !self.nodes[node_index].is_ending()
             };
-            blamed = self.blamed_dependency(child_index).filter(|_| restarts());
+            if let Some(dependency) = self.blamed_dependency(child_index)
+                && restarts()
+            {
+                blamed = Some(dependency);
+            }
             self.child[child_index].incident = match blamed {
                 Some(dependency) => self.child[dependency].incident,
                 None => self.new_incident(),
@@ -485,7 +493,9 @@ impl Engine {
                 self.post(node_index, Msg::Exited(child_index, generation));
                 // The exit of a marked child counts as its stop, so no decision follows that could
                 // name the cause.
-                if let Some(dependency) = blamed.filter(|_| self.child[child_index].mark) {
+                if let Some(dependency) = blamed
+                    && self.child[child_index].mark
+                {
                     self.record_blame(child_index, dependency);
                 }
                 self.take_back_charges(child_index);

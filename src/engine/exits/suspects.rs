@@ -59,7 +59,9 @@ impl Iterator for Suspects<'_> {
                 Some(child_index) => Some(&self.engine.child[child_index].item),
                 None => node.sup.items.iter().find(|item| item.id == place.name),
             };
-            if let Some(item) = item.filter(|_| node.by_dependencies()) {
+            if let Some(item) = item
+                && node.by_dependencies()
+            {
                 self.add_dependencies(path, item);
             }
 

@@ -144,7 +144,7 @@ impl Engine {
                 }
             };
             found.extend(siblings.into_iter().map(|other| self.child[other].path));
-            at = self.nodes[node_index].child.filter(|_| node_index != FOREST_NODE);
+            at = if node_index == FOREST_NODE { None } else { self.nodes[node_index].child };
         }
         found
     }
@@ -171,7 +171,7 @@ impl Engine {
         rows.push(self.row_of(child_index));
         match (self.child[child_index].sub, self.child[child_index].item.supervisor()) {
             (Some(node_index), sup) if self.nodes[node_index].phase != Phase::Opening => {
-                let items = sup.filter(|sup| !sup.is_pool()).map_or(&[][..], |sup| &sup.items[..]);
+                let items = sup.map_or(&[][..], |sup| sup.planned_children());
                 let above = self.child[child_index].path;
                 let dropped = items.iter().enumerate().filter_map(|(at, item)| {
                     let path = self.paths.below(above, &item.id)?;
@@ -201,7 +201,7 @@ impl Engine {
     }
 
     fn push_absent_children(&self, above: PathId, sup: &SupervisorSpec, rows: &mut Vec<Row>) {
-        for item in sup.items.iter().filter(|_| !sup.is_pool()) {
+        for item in sup.planned_children() {
             let Some(path) = self.paths.below(above, &item.id) else { continue };
             self.push_absent_child(path, item, rows);
         }

@@ -274,7 +274,8 @@ impl Engine {
 
     pub(crate) fn mark_to_stop(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
-        if !std::mem::replace(&mut self.child[child_index].mark, true) {
+        if !self.child[child_index].mark {
+            self.child[child_index].mark = true;
             self.nodes[node_index].marked += 1;
             self.mark_dirty(child_index);
         } else if let Some(swap) = &mut self.nodes[node_index].swap {
@@ -406,10 +407,11 @@ impl Engine {
     pub(crate) fn keep_stop_order(&mut self, child_index: ChildIndex) {
         let child = &self.child[child_index];
         let node = &self.nodes[child.node];
-        let Some(edges) = child.edges.as_deref().filter(|_| node.live > 0 || !node.is_ending())
-        else {
+        let Some(edges) = child.edges.as_deref() else { return };
+        let is_all_stopped = node.live == 0 && node.is_ending();
+        if is_all_stopped {
             return;
-        };
+        }
 
         let dependencies = edges.stop_later();
         for dependent in edges.stop_earlier() {
@@ -487,7 +489,8 @@ impl Engine {
     pub(crate) fn unlink_edges(&mut self, child_index: ChildIndex) {
         let Some(edges) = self.child[child_index].edges.take() else { return };
         let node_index = self.child[child_index].node;
-        let (dependencies, dependents) = (edges.stop_later(), edges.stop_earlier());
+        let dependencies = edges.stop_later();
+        let dependents = edges.stop_earlier();
         for &dependency in &dependencies {
             if let Some(edges) = &mut self.child[dependency].edges {
                 edges.dependents.retain(|&other| other != child_index);

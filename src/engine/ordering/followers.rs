@@ -83,7 +83,8 @@ impl Engine {
     }
 
     pub(crate) fn mark_outdated(&mut self, follower: ChildIndex) {
-        if !std::mem::replace(&mut self.child[follower].history.is_outdated, true) {
+        if !self.child[follower].history.is_outdated {
+            self.child[follower].history.is_outdated = true;
             self.mark_dirty(follower);
             self.keep_finished_children_down(follower);
         }
@@ -181,10 +182,10 @@ impl Engine {
     /// waiting for its dependency. Returns `false` for any other child.
     pub(crate) fn restart_if_outdated(&mut self, follower: ChildIndex) -> bool {
         let child = &self.child[follower];
-        let lost = self
-            .lost_dependency(follower)
-            .filter(|_| child.history.is_outdated && !child.is_temporary());
-        let Some(dependency) = lost else { return false };
+        let Some(dependency) = self.lost_dependency(follower) else { return false };
+        if !child.history.is_outdated || child.is_temporary() {
+            return false;
+        }
 
         self.current_incident = self.child[dependency].incident;
         self.record_sibling_restart(follower, dependency);
@@ -292,7 +293,11 @@ impl Engine {
                 }
                 ChildStatus::Waiting => open.extend(self.edges(at, |edges| &edges.after)),
                 ChildStatus::Pending { .. } => {
-                    open.extend(child.awaited_dependency().and_then(|path| self.paths[path].child))
+                    if let Some(path) = child.awaited_dependency()
+                        && let Some(dependency) = self.paths[path].child
+                    {
+                        open.push(dependency);
+                    }
                 }
                 _ => {}
             }

@@ -155,9 +155,11 @@ impl Engine {
         self.child[child_index].extensions().turn = Some(turn);
         self.mark_dirty(child_index);
         match turn {
-            Turn::Unexamined => _ = self.optional_waits.unexamined.insert(child_index),
+            Turn::Unexamined => {
+                self.optional_waits.unexamined.insert(child_index);
+            }
             Turn::Awaits(path) => {
-                _ = self.optional_waits.waiting.entry(path).or_default().insert(child_index)
+                self.optional_waits.waiting.entry(path).or_default().insert(child_index);
             }
             Turn::Due => self.review_start(child_index),
         }

@@ -126,7 +126,8 @@ impl Engine {
         let mut adds_child = false;
         let known: HashMap<&str, &ChildSpec> =
             old.items.iter().map(|item| (&*item.id, &**item)).collect();
-        for item in part.sup.items.iter().filter(|_| !old.is_pool()) {
+        let planned: &[_] = if old.is_pool() { &[] } else { &part.sup.items };
+        for item in planned {
             match self.child_by_id(node_index, &item.id) {
                 Some(child_index) => {
                     let child = &self.child[child_index];
@@ -219,8 +220,9 @@ impl Engine {
 
         if let Some(op) = node.ops.iter().find(|op| !self.is_held_up(op)) {
             let may_pass = node.sup.contains_failures || self.is_applying();
-            if let Some(at) =
-                self.stalls_at(op).filter(|_| may_pass && node.stall_check <= self.now)
+            if let Some(at) = self.stalls_at(op)
+                && may_pass
+                && node.stall_check <= self.now
             {
                 self.nodes[node_index].stall_check = at;
                 self.timers.set(at, Alarm::Stalled(node_index));

@@ -38,8 +38,9 @@ impl Engine {
         let step = self.node_of(child_index).unfinished_step?;
         let is_new = !child.was_ready || self.is_unproven(child_index);
 
-        (self.child[step].seq < child.seq && is_new && !self.has_start_request(child_index))
-            .then_some(step)
+        let must_wait =
+            self.child[step].seq < child.seq && is_new && !self.has_start_request(child_index);
+        must_wait.then_some(step)
     }
 
     /// Finds the first unfinished step if a step has changed, and starts the children that no
@@ -68,10 +69,10 @@ impl Engine {
 
         let mut released = self.unblocked_waiting_children(node_index, true);
         released.retain(|&other| self.step_before(other).is_none());
-        let is_any = !released.is_empty();
-        if is_any {
-            self.start_listed(node_index, released);
+        if released.is_empty() {
+            return false;
         }
-        is_any
+        self.start_listed(node_index, released);
+        true
     }
 }

@@ -160,7 +160,7 @@ impl Engine {
         let child_index = *self.generations.get(&generation)?;
         let has_share = self.node_of(child_index).deadline.is_some()
             && self.child[child_index].shutdown() != Shutdown::BrutalKill;
-        let share = self.stop_timeout(child_index).filter(|_| has_share);
+        let share = if has_share { self.stop_timeout(child_index) } else { None };
 
         let upwards = std::iter::successors(Some(child_index), |&below| self.node_of(below).child);
         let deadlines = upwards.filter_map(|below| self.node_of(below).deadline.as_ref());
@@ -176,9 +176,10 @@ impl Engine {
         killed: bool,
     ) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
-        let alarm = self.child[child_index].timer.timeout_of(child_index);
-        if let (Some(alarm @ Alarm::StopTimeout(_)), false)
-        | (Some(alarm @ Alarm::RepeatKill(_)), true) = (alarm, killed)
+        let expected =
+            if killed { Alarm::RepeatKill(child_index) } else { Alarm::StopTimeout(child_index) };
+        if let Some(alarm) = self.child[child_index].timer.timeout_of(child_index)
+            && alarm == expected
         {
             self.set_timer(child_index, to, alarm);
         }
@@ -212,9 +213,10 @@ impl Engine {
             Shutdown::Infinity => None,
         };
         let node = self.node_of(child_index);
-        let Some(deadline) = node.deadline.as_ref().filter(|_| node.is_ending()) else {
+        let Some(deadline) = &node.deadline else { return own };
+        if !node.is_ending() {
             return own;
-        };
+        }
         let own = own.unwrap_or(deadline.whole);
         let remaining = Duration::from_millis(deadline.end.0.saturating_sub(self.now.0));
         let chain = if node.sup.is_pool() { own } else { deadline.chain_time(child_index) };
@@ -323,7 +325,9 @@ impl Engine {
             _ => false,
         };
         let node_index = child.node;
-        if proper || self.nodes[node_index].child.is_none() && node_index != FOREST_NODE {
+        let is_supervisor_killed =
+            self.nodes[node_index].child.is_none() && node_index != FOREST_NODE;
+        if proper || is_supervisor_killed {
             return;
         }
         if self.nodes[node_index].is_ending() && self.nodes[node_index].sup.is_pool() {
@@ -380,8 +384,8 @@ impl Engine {
             self.queue_retry(child_index);
         } else if goes_up && (requested || !self.child[child_index].is_temporary()) {
             self.set_state(child_index, ChildStatus::Waiting);
-        } else if let Some(until) =
-            self.paths[self.child[child_index].path].parked().filter(|_| !ending)
+        } else if let Some(until) = self.paths[self.child[child_index].path].parked()
+            && !ending
         {
             self.park(child_index, until);
         } else {

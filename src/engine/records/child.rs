@@ -298,10 +298,10 @@ impl Child {
 
     /// Returns since when the child has failed its health checks, unless it is down for good.
     pub fn failing_since(&self) -> Option<Time> {
-        self.extensions
-            .as_ref()?
-            .failing_since
-            .filter(|_| !matches!(self.state, ChildStatus::Down | ChildStatus::Done))
+        match self.state {
+            ChildStatus::Down | ChildStatus::Done => None,
+            _ => self.extensions.as_ref()?.failing_since,
+        }
     }
 
     /// Returns the last time at which its dependents could rely on the child. The short runs of a
@@ -344,9 +344,14 @@ impl Child {
 
     /// Returns the shutdown policy that applies now, which may differ for an unhealthy child.
     pub fn shutdown(&self) -> Shutdown {
-        let sick =
-            self.worker().filter(|_| self.is_sick()).and_then(|worker| worker.shutdown_if_sick);
-        sick.unwrap_or(self.item.shutdown)
+        if let Some(worker) = self.worker()
+            && self.is_sick()
+            && let Some(shutdown) = worker.shutdown_if_sick
+        {
+            shutdown
+        } else {
+            self.item.shutdown
+        }
     }
 
     pub fn is_supervisor(&self) -> bool {
@@ -423,11 +428,9 @@ impl Engine {
     pub(crate) fn set_state(&mut self, child_index: ChildIndex, state: ChildStatus) {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
-        let before = (
-            child.state.is_live(),
-            child.is_live_significant(),
-            child.blocks_supervisor_readiness(),
-        );
+        let was_live = child.state.is_live();
+        let was_significant = child.is_live_significant();
+        let was_blocking = child.blocks_supervisor_readiness();
 
         let is_lost =
             child.edges.is_some() && child.state.is_ready_or_done() && !state.is_ready_or_done();
@@ -457,14 +460,9 @@ impl Engine {
             child.was_ready = true;
         }
 
-        let after = (
-            child.state.is_live(),
-            child.is_live_significant(),
-            child.blocks_supervisor_readiness(),
-        );
-        adjust_counter(&mut node.live, before.0, after.0);
-        adjust_counter(&mut node.live_significant, before.1, after.1);
-        adjust_counter(&mut node.unready, before.2, after.2);
+        adjust_counter(&mut node.live, was_live, child.state.is_live());
+        adjust_counter(&mut node.live_significant, was_significant, child.is_live_significant());
+        adjust_counter(&mut node.unready, was_blocking, child.blocks_supervisor_readiness());
 
         node.notice(child_index);
         node.has_changed_step |= child.summary.step;
@@ -537,14 +535,15 @@ impl Engine {
     pub(crate) fn replace_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
-        let before = (child.is_live_significant(), child.blocks_supervisor_readiness());
+        let was_significant = child.is_live_significant();
+        let was_blocking = child.blocks_supervisor_readiness();
         let was_step = child.summary.step;
 
         child.summary = SpecSummary::new(&item);
         child.item = item;
 
-        adjust_counter(&mut node.live_significant, before.0, child.is_live_significant());
-        adjust_counter(&mut node.unready, before.1, child.blocks_supervisor_readiness());
+        adjust_counter(&mut node.live_significant, was_significant, child.is_live_significant());
+        adjust_counter(&mut node.unready, was_blocking, child.blocks_supervisor_readiness());
         node.has_changed_step |= was_step || child.summary.step;
     }
 
@@ -642,7 +641,8 @@ impl Engine {
 
     /// Notes that the child's row or saved state has changed.
     pub(crate) fn mark_dirty(&mut self, child_index: ChildIndex) {
-        if !std::mem::replace(&mut self.child[child_index].dirty, true) {
+        if !self.child[child_index].dirty {
+            self.child[child_index].dirty = true;
             self.paths.touch(self.child[child_index].path);
         }
     }

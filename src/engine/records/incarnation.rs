@@ -167,7 +167,7 @@ impl Engine {
 
         self.nodes[node_index].swap.is_some()
             || children().any(|child| is_due(child) && child.is_held_back())
-            || children().any(is_due) && children().any(is_changing)
+            || (children().any(is_due) && children().any(is_changing))
     }
 
     /// Stops all children in reverse order, after which the supervisor exits with `reason`.

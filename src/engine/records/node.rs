@@ -190,20 +190,22 @@ pub(crate) struct Node {
     pub culprit: Option<ChildIndex>,
     /// For a stopping pool, how many instances exited with each unexpected reason.
     pub improper: Vec<(Reason, u32)>,
-    /// In dependency order, the children whose state has changed.
-    pub changed: Vec<ChildIndex>,
-    /// In dependency order, the children that could start but must wait for a sibling to stop.
-    pub barred: Vec<ChildIndex>,
     /// In listed order, the first one-shot that must succeed and has not.
     pub unfinished_step: Option<ChildIndex>,
     /// Whether `unfinished_step` may be out of date.
     pub has_changed_step: bool,
-    /// In dependency order, the number of children that are marked to stop.
-    pub marked: u32,
-    /// In dependency order, a new plan that takes effect once the children it stops are down.
-    pub swap: Option<Box<PendingSwap>>,
     /// The rolling restart in progress.
     pub roll: Option<Box<RollingRestart>>,
+
+    // Only in dependency order
+    /// The children whose state has changed.
+    pub changed: Vec<ChildIndex>,
+    /// The children that could start but must wait for a sibling to stop.
+    pub barred: Vec<ChildIndex>,
+    /// The number of children that are marked to stop.
+    pub marked: u32,
+    /// A new plan that takes effect once the children it stops are down.
+    pub swap: Option<Box<PendingSwap>>,
 }
 
 impl Node {

@@ -79,7 +79,8 @@ pub(crate) struct PathHistory {
 impl PathHistory {
     /// Counts the next start as a restart. It counts once, however many decisions lead to it.
     pub fn count_restart(&mut self) {
-        if !std::mem::replace(&mut self.is_restart_due, true) {
+        if !self.is_restart_due {
+            self.is_restart_due = true;
             self.restarts += 1;
         }
     }
@@ -204,7 +205,7 @@ impl PathTable {
 
     /// Returns the full path as text.
     pub fn spell(&self, id: PathId) -> String {
-        let record = |at: PathId| self.records.get(at.0 as usize).filter(|_| at != FOREST);
+        let record = |at: PathId| if at == FOREST { None } else { self.records.get(at.0 as usize) };
         let upwards = std::iter::successors(record(id), |place| record(place.parent)).take(1000);
         // Every event and every row spells its path, so this allocates only once.
         let mut text =

@@ -235,6 +235,11 @@ impl SupervisorSpec {
     pub fn is_pool(&self) -> bool {
         self.strategy == Strategy::SimpleOneForOne
     }
+
+    /// Returns the children that the plan names. A pool has none, because its item is a template.
+    pub(crate) fn planned_children(&self) -> &[Arc<ChildSpec>] {
+        if self.is_pool() { &[] } else { &self.items }
+    }
 }
 
 fn ids_are_unique(items: &[Arc<ChildSpec>]) -> bool {

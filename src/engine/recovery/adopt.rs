@@ -329,22 +329,22 @@ impl Engine {
         self.current_incident = self.new_incident();
         let name = tree.id.clone();
         self.insert_tree(tree).map(|root| {
-            let mut memory = RestoreInput::default();
-            self.load_saved_paths(&name, saved, &mut memory);
+            let mut input = RestoreInput::default();
+            self.load_saved_paths(&name, saved, &mut input);
             self.child[root].history = self.paths[self.child[root].path].take_past();
             let mut left: Vec<Found> = found
                 .into_iter()
-                .filter_map(|found| self.assign_found(&name, found, &mut memory))
+                .filter_map(|found| self.assign_found(&name, found, &mut input))
                 .collect();
             self.set_expected_trials();
-            self.restore_tree(root, &mut memory);
+            self.restore_tree(root, &mut input);
             self.order_adopted_tree(root);
-            left.extend(memory.left().filter(|found| !matches!(found.fate, FoundState::Ended(_))));
+            left.extend(input.left().filter(|found| !matches!(found.fate, FoundState::Ended(_))));
             left
         })
     }
 
-    fn load_saved_paths(&mut self, tree: &str, saved: &Saved, memory: &mut RestoreInput) {
+    fn load_saved_paths(&mut self, tree: &str, saved: &Saved, input: &mut RestoreInput) {
         let mine = |path: &str| path.split('/').next() == Some(tree);
         for saved_path in saved.paths.iter().filter(|p| mine(&p.path)) {
             let place = self
@@ -377,7 +377,7 @@ impl Engine {
             if let Some(Hold { until: Some(until) }) = saved_path.hold {
                 self.timers.set(until, Alarm::Release(id));
             }
-            memory.saved_paths.insert(id, saved_path.clone());
+            input.saved_paths.insert(id, saved_path.clone());
         }
     }
 
@@ -387,15 +387,15 @@ impl Engine {
         &mut self,
         tree: &str,
         found: Found,
-        memory: &mut RestoreInput,
+        input: &mut RestoreInput,
     ) -> Option<Found> {
         self.reserve_generations(found.generation);
         let mine = found.path.split('/').next() == Some(tree);
         let place = self.paths.find(&found.path).or_else(|| self.intern_instance_path(&found.path));
         let place = place.filter(|&id| mine && self.is_planned_worker(id));
         match place {
-            Some(id) if memory.knows(id, found.generation) || !self.paths.is_kept_down(id) => {
-                memory.found.insert(id, found);
+            Some(id) if input.knows(id, found.generation) || !self.paths.is_kept_down(id) => {
+                input.found.insert(id, found);
                 None
             }
             _ => (!matches!(found.fate, FoundState::Ended(_))).then_some(found),

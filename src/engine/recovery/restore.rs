@@ -16,7 +16,7 @@ use crate::ordering::stop::KILL_RETRY_INTERVAL;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{FOREST_NODE, Msg, Node, NodeIndex, Phase};
 use crate::records::paths::PathTable;
-use crate::records::plan::SupervisorSpec;
+use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
 use crate::recovery::adopt::{Found, FoundState, SavedChild, SavedPath, SavedState};
 use crate::{Effect, Engine};
@@ -40,8 +40,8 @@ impl RestoreInput {
     }
 
     /// Returns whether a process was found at or below `path`.
-    fn has_found_below(&self, places: &PathTable, path: PathId) -> bool {
-        self.found.keys().any(|&id| places.is_below(id, path))
+    fn has_found_below(&self, paths: &PathTable, path: PathId) -> bool {
+        self.found.keys().any(|&id| paths.is_below(id, path))
     }
 
     /// Returns the found processes that no child has adopted.
@@ -56,20 +56,19 @@ impl RestoreInput {
 type PendingExits = Vec<(ChildIndex, Exit)>;
 
 impl Engine {
-    pub(crate) fn restore_tree(&mut self, root: ChildIndex, memory: &mut RestoreInput) {
-        let child = memory
+    pub(crate) fn restore_tree(&mut self, root: ChildIndex, input: &mut RestoreInput) {
+        let child = input
             .saved_paths
             .get(&self.child[root].path)
             .and_then(|saved_path| saved_path.child.as_ref());
-        if let (Some(end), Some(tree)) = (
-            child.and_then(|child| child.end),
-            self.trees.iter_mut().find(|tree| tree.root == root),
-        ) {
+        if let Some(end) = child.and_then(|child| child.end)
+            && let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root)
+        {
             tree.end = Some(end);
         }
         let stops = child.is_some_and(|child| child.stops);
 
-        self.restore_child(root, memory, &mut Vec::new());
+        self.restore_child(root, input, &mut Vec::new());
         // Without its mark, the forest would never finish the stop of the root.
         if stops && self.child[root].state.is_live() {
             self.mark_to_stop(root);
@@ -80,11 +79,11 @@ impl Engine {
     fn restore_child(
         &mut self,
         child_index: ChildIndex,
-        memory: &mut RestoreInput,
-        ends: &mut PendingExits,
+        input: &mut RestoreInput,
+        exits: &mut PendingExits,
     ) {
         let path = self.child[child_index].path;
-        let saved_path = memory.saved_paths.remove(&path);
+        let saved_path = input.saved_paths.remove(&path);
         let child = saved_path.as_ref().and_then(|saved_path| saved_path.child.clone());
         if let Some(child) = &child {
             self.restore_saved_fields(child_index, child);
@@ -94,12 +93,12 @@ impl Engine {
         }
 
         let sup = self.child[child_index].item.supervisor().filter(|sup| sup.valid).cloned();
-        match (sup, memory.found.remove(&path)) {
+        match (sup, input.found.remove(&path)) {
             (Some(sup), _) => {
                 let was_open = child.as_ref().is_some_and(|child| child.supervisor.is_some());
-                if was_open || memory.has_found_below(&self.paths, path) {
+                if was_open || input.has_found_below(&self.paths, path) {
                     let is_passed_over = saved_path.as_ref().is_some_and(|it| it.is_passed_over);
-                    self.reopen_supervisor(child_index, &sup, saved_path, memory);
+                    self.reopen_supervisor(child_index, &sup, saved_path, input);
                     if is_passed_over {
                         self.child[child_index].extensions().passed_over =
                             self.child[child_index].generation;
@@ -113,7 +112,7 @@ impl Engine {
                     self.restore_inactive(child_index, state);
                 }
             }
-            (None, Some(found)) => self.adopt_process(child_index, found, saved_path, ends),
+            (None, Some(found)) => self.adopt_process(child_index, found, saved_path, exits),
             (None, None) => match child.map(|child| child.state) {
                 // The run of a job is part of no operation, so a job that waited for its turn would
                 // wait forever.
@@ -129,7 +128,7 @@ impl Engine {
                         self.child[child_index].history.generation,
                     );
                     self.restore_state(child_index, state);
-                    ends.push((child_index, Exit::Unknown));
+                    exits.push((child_index, Exit::Unknown));
                 }
                 state => self.restore_inactive(child_index, state),
             },
@@ -193,9 +192,9 @@ impl Engine {
         child_index: ChildIndex,
         found: Found,
         saved_path: Option<SavedPath>,
-        ends: &mut PendingExits,
+        exits: &mut PendingExits,
     ) {
-        let Found { generation, key, fate, .. } = found;
+        let Found { generation, key, fate: found_state, .. } = found;
         let saved = saved_path
             .filter(|saved_path| saved_path.generation == generation)
             .and_then(|saved_path| saved_path.child);
@@ -209,8 +208,9 @@ impl Engine {
         if saved.is_none() && self.node_of(child_index).sup.is_pool() {
             self.child[child_index].wanted_key = self.child[child_index].key;
         }
-        self.child[child_index].desired =
-            saved.as_ref().map_or(DesiredState::Up, |_| self.child[child_index].desired);
+        if saved.is_none() {
+            self.child[child_index].desired = DesiredState::Up;
+        }
 
         // The adoption is not part of the incident that the child belongs to.
         let fact = Fact {
@@ -222,13 +222,14 @@ impl Engine {
         self.emit(Effect::Fact(fact));
 
         let state = saved.map(|saved| saved.state).filter(|state| state.is_live());
-        match (state, fate) {
+        // An earlier arm takes precedence over a later one.
+        match (state, found_state) {
             (
                 Some(state @ (ChildStatus::Stopping { .. } | ChildStatus::Up { ready: true })),
                 FoundState::Ended(exit),
             ) => {
                 self.restore_state(child_index, state);
-                ends.push((child_index, exit));
+                exits.push((child_index, exit));
             }
             (Some(state @ ChildStatus::Stopping { killed: true, .. }), _) => {
                 self.restore_state(child_index, state);
@@ -263,12 +264,12 @@ impl Engine {
             }
             (Some(_), FoundState::Ended(exit)) => {
                 self.restore_state(child_index, ChildStatus::Up { ready: false });
-                ends.push((child_index, exit));
+                exits.push((child_index, exit));
             }
             (None, FoundState::Ended(exit)) => {
                 self.set_state(child_index, ChildStatus::Starting);
                 self.mark_ready(child_index);
-                ends.push((child_index, exit));
+                exits.push((child_index, exit));
             }
             (_, FoundState::Starting) => {
                 self.restore_state(child_index, ChildStatus::Starting);
@@ -319,7 +320,7 @@ impl Engine {
         child_index: ChildIndex,
         sup: &Arc<SupervisorSpec>,
         saved_path: Option<SavedPath>,
-        memory: &mut RestoreInput,
+        input: &mut RestoreInput,
     ) {
         let path = self.child[child_index].path;
         let mut open = None;
@@ -359,7 +360,7 @@ impl Engine {
         self.child[child_index].sub = Some(node_index);
         self.emit(Effect::Open { generation, path });
 
-        self.restore_children(node_index, open.is_some(), memory);
+        self.restore_children(node_index, open.is_some(), input);
         if let Some(open) = &open
             && let Some(reason) = open.ending
         {
@@ -375,24 +376,26 @@ impl Engine {
         self.wake(node_index);
     }
 
-    fn restore_children(
+    /// Returns the path and the specification of each child that a reopened supervisor has, in
+    /// start order.
+    fn children_to_restore(
         &mut self,
         node_index: NodeIndex,
         was_open: bool,
-        memory: &mut RestoreInput,
-    ) {
+        input: &RestoreInput,
+    ) -> Vec<(PathId, Arc<ChildSpec>)> {
         let path = self.nodes[node_index].path;
         let sup = self.nodes[node_index].sup.clone();
 
         let mut list = Vec::new();
         if sup.is_pool() {
             let is_there = |saved_path: &SavedPath| was_open && saved_path.child.is_some();
-            let saved = memory
+            let saved = input
                 .saved_paths
                 .iter()
                 .filter(|(_, saved_path)| is_there(saved_path))
                 .map(|(&id, _)| id);
-            let mut ids: Vec<PathId> = saved.chain(memory.found.keys().copied()).collect();
+            let mut ids: Vec<PathId> = saved.chain(input.found.keys().copied()).collect();
             ids.retain(|&id| self.paths[id].parent == path);
             ids.sort_by_key(|&id| (instance_number(&self.paths[id].name), id));
             ids.dedup();
@@ -403,39 +406,49 @@ impl Engine {
                 // A child that was deleted, or was temporary and exited, returns only with the next
                 // incarnation.
                 let is_dropped = was_open
-                    && memory
+                    && input
                         .saved_paths
                         .get(&id)
                         .is_some_and(|saved_path| saved_path.child.is_none());
-                if !is_dropped || memory.found.contains_key(&id) {
+                if !is_dropped || input.found.contains_key(&id) {
                     list.push((id, item.clone()));
                 }
             }
         }
+        list
+    }
 
-        let mut marks = Vec::new();
+    fn restore_children(
+        &mut self,
+        node_index: NodeIndex,
+        was_open: bool,
+        input: &mut RestoreInput,
+    ) {
+        let list = self.children_to_restore(node_index, was_open, input);
         let mut stop = Vec::new();
         let mut start = Vec::new();
         let mut children = Vec::new();
         for (id, item) in list {
-            let saved_path = memory.saved_paths.get(&id);
-            let own_window = saved_path
-                .filter(|_| item.worker().is_some())
-                .map(|saved_path| saved_path.window.runs.clone());
-            let child =
-                saved_path.and_then(|saved_path| saved_path.child.as_ref()).filter(|_| was_open);
-            let (stops, starts) = child.map_or((false, true), |child| (child.stops, child.starts));
+            let saved_path = input.saved_paths.get(&id);
+            let own_window = match saved_path {
+                Some(saved_path) if item.worker().is_some() => saved_path.window.runs.clone(),
+                _ => Vec::new(),
+            };
+            let (stops, starts) = match saved_path.and_then(|saved_path| saved_path.child.as_ref())
+            {
+                Some(child) if was_open => (child.stops, child.starts),
+                _ => (false, true),
+            };
 
             let since = self.paths[id].history().since;
             let child_index = self.add_child(node_index, item, id, ChildStatus::Down);
             self.child[child_index].history.since = since;
-            if let Some(runs) = own_window.filter(|runs| !runs.is_empty()) {
-                self.child[child_index].extensions().window = RestartWindow::from_runs(runs);
+            if !own_window.is_empty() {
+                self.child[child_index].extensions().window = RestartWindow::from_runs(own_window);
             }
 
             children.push(child_index);
             if stops {
-                marks.push(child_index);
                 stop.push(child_index);
             }
             if starts {
@@ -447,43 +460,22 @@ impl Engine {
         if by_dependencies {
             self.link_all_edges(node_index);
         }
-        let mut ends = Vec::new();
+        let mut exits = Vec::new();
         for &child_index in &children {
-            self.restore_child(child_index, memory, &mut ends);
+            self.restore_child(child_index, input, &mut exits);
         }
 
         if by_dependencies {
-            marks.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
-            for child_index in marks {
+            stop.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
+            for child_index in stop {
                 self.mark_to_stop(child_index);
             }
             self.nodes[node_index].changed.extend(&children);
         } else {
-            // This operation does not start children that were restored as `Down`.
-            start.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
-            // The operation continues the latest incident of its children. A child that was never
-            // started has no incident.
-            let drawn = stop
-                .iter()
-                .chain(&start)
-                .map(|&child_index| self.child[child_index].incident)
-                .max();
-            let op = Op {
-                stop: stop.into_iter().collect(),
-                start: start.into_iter().rev().collect::<ChildStack>(),
-                then: FinalAction::KeepRunning,
-                incident: drawn
-                    .filter(|&incident| incident != Incident::default())
-                    .unwrap_or(self.current_incident),
-                ..Op::default()
-            };
-            self.nodes[node_index].ops = Vec::from_iter(op.current().is_some().then_some(op));
-            // If the state was saved in dependency order, it has no operation for the waiting
-            // children.
-            self.nodes[node_index].has_changed_step = true;
+            self.restore_operation(node_index, stop, start);
         }
 
-        for (child_index, exit) in ends {
+        for (child_index, exit) in exits {
             self.handle_exit(child_index, exit, None);
         }
         for &child_index in &children {
@@ -502,6 +494,35 @@ impl Engine {
             self.post(node_index, Msg::Release);
         }
         self.wake(node_index);
+    }
+
+    /// In listed order, restores the operation that stops and starts these children.
+    fn restore_operation(
+        &mut self,
+        node_index: NodeIndex,
+        stop: Vec<ChildIndex>,
+        mut start: Vec<ChildIndex>,
+    ) {
+        // This operation does not start children that were restored as `Down`.
+        start.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
+        // The operation continues the latest incident of its children. A child that was never
+        // started has no incident.
+        let latest =
+            stop.iter().chain(&start).map(|&child_index| self.child[child_index].incident).max();
+        let op = Op {
+            stop: stop.into_iter().collect(),
+            start: start.into_iter().rev().collect::<ChildStack>(),
+            then: FinalAction::KeepRunning,
+            incident: latest
+                .filter(|&incident| incident != Incident::default())
+                .unwrap_or(self.current_incident),
+            ..Op::default()
+        };
+        self.nodes[node_index].ops = if op.current().is_some() { vec![op] } else { Vec::new() };
+
+        // If the state was saved in dependency order, it has no operation for the waiting
+        // children.
+        self.nodes[node_index].has_changed_step = true;
     }
 }
 

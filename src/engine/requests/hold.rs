@@ -172,7 +172,9 @@ impl Engine {
         if let Some(node_index) = self.node_at(self.paths[path].parent) {
             self.post(node_index, Msg::Release);
         }
-        if let Some(node_index) = self.node_at(path).filter(|_| path != FOREST) {
+        if let Some(node_index) = self.node_at(path)
+            && path != FOREST
+        {
             self.release_below(node_index);
         }
         let mut above = self.paths[path].parent;
@@ -205,10 +207,10 @@ impl Engine {
         let runs = |it: ChildIndex| {
             matches!(self.child[it].state, ChildStatus::Starting | ChildStatus::Up { .. })
         };
-        let Some(node_index) = self.child[child_index].sub.filter(|_| self.paths.has_holds())
-        else {
+        let Some(node_index) = self.child[child_index].sub else { return false };
+        if !self.paths.has_holds() {
             return false;
-        };
+        }
         let is_held = |it: ChildIndex| {
             self.paths[self.child[it].path]
                 .sticky

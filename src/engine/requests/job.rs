@@ -97,11 +97,10 @@ impl Engine {
     /// Starts a run of the job at `path`, if it is [`JobStatus::Idle`].
     pub(crate) fn start_job_run(&mut self, path: &str) {
         let Some(id) = self.paths.find(path) else { return };
-        let Some(child_index) =
-            self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle)
-        else {
+        let Some(child_index) = self.paths[id].child else { return };
+        if self.job_status(id) != JobStatus::Idle {
             return;
-        };
+        }
         self.current_incident = self.new_incident();
         self.child[child_index].history.trial = Trial::None;
         self.start_generation(child_index);

@@ -373,20 +373,24 @@ impl Engine {
     /// pool.
     fn count_children(&self, node_index: NodeIndex) -> Reply {
         let pool = self.nodes[node_index].sup.is_pool();
-        let mut counts = [0, 0, 0, 0];
+        let mut active = 0;
+        let mut supervisors = 0;
+        let mut workers = 0;
         for child_index in self.children(node_index) {
             let child = &self.child[child_index];
-            counts[0] += 1;
-            counts[1] += usize::from(
-                child.state.is_live()
-                    && (pool || !matches!(child.state, ChildStatus::Ended { .. })),
-            );
-            counts[if child.is_supervisor() { 2 } else { 3 }] += 1;
+            if child.state.is_live() && (pool || !matches!(child.state, ChildStatus::Ended { .. }))
+            {
+                active += 1;
+            }
+            if child.is_supervisor() {
+                supervisors += 1;
+            } else {
+                workers += 1;
+            }
         }
-        if pool {
-            counts[0] = 1;
-        }
-        Reply::Counts(counts)
+
+        let specs = if pool { 1 } else { supervisors + workers };
+        Reply::Counts([specs, active, supervisors, workers])
     }
 
     /// Handles an operator command from the supervisor's mailbox.
@@ -563,12 +567,8 @@ impl Engine {
         verb: Verb,
     ) -> Option<Reply> {
         let name = self.paths[to].name.clone();
-        let planned = self.nodes[node_index]
-            .sup
-            .items
-            .iter()
-            .find(|item| item.id == name && !self.nodes[node_index].sup.is_pool())
-            .cloned();
+        let sup = &self.nodes[node_index].sup;
+        let planned = sup.planned_children().iter().find(|item| item.id == name).cloned();
 
         match (verb, planned) {
             _ if self.is_deleted(to) => Some(Reply::Error(ErrorKind::NotFound)),

@@ -501,11 +501,14 @@ impl Search<'_> {
         if state == ChildStatus::Waiting && child.is_some_and(|it| it.is_held_back()) {
             order.delayed.insert(position);
         }
+        // A start that is under way counts as the start that the apply makes.
+        let replaces =
+            if is_under_way { Gen(history.generation.0 - 1) } else { history.generation };
         order.positions.insert(path, position);
         order.members.push(Member {
             path,
             key: Some(key),
-            replaces: Gen(history.generation.0 - u64::from(is_under_way)),
+            replaces,
             is_oneshot,
             is_supervisor: item.supervisor().is_some(),
             was_queued,

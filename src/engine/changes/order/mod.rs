@@ -623,7 +623,9 @@ impl Engine {
                 match next {
                     Some(next) => {
                         self.apply_orders[at].add_waiter(position, next);
-                        obstacles.extend((next != obstacle).then_some(next));
+                        if next != obstacle {
+                            obstacles.insert(next);
+                        }
                     }
                     None => self.give_turn(child),
                 }

@@ -352,7 +352,7 @@ impl Account {
             .chain(own.then_some(member))
             .map(|member| member.backoff_until)
             .max();
-        let by_hand = !own && others.is_empty();
+        let by_operator = !own && others.is_empty();
         let parked = member.parked;
         let over = self.over;
 
@@ -362,17 +362,16 @@ impl Account {
                 !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
             (goes && look.with.iter().any(|with| with == name)).then(|| other.clone())
         };
-        let with: Vec<String> = looks
-            .iter()
-            .filter(|_| by_hand && !over)
-            .filter_map(stopped)
-            .filter(|o| o != name)
-            .collect();
+        let with: Vec<String> = if by_operator && !over {
+            looks.iter().filter_map(stopped).filter(|other| other != name).collect()
+        } else {
+            Vec::new()
+        };
 
         let answered = self.crashes;
         let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
         member.crashes_seen = answered;
-        if by_hand {
+        if by_operator {
             // A manual start unparks the child and resets its backoff, which also releases siblings
             // that wait for that backoff.
             member.parked = false;
@@ -383,13 +382,16 @@ impl Account {
             }
         }
 
-        let answer = match (parked, over) {
-            (true, _) if own => Answer::Park,
-            (true, _) if !by_hand => Answer::Skip,
-            (_, true) if own => Answer::GiveUp,
-            (_, true) => Answer::Skip,
-            _ if along && look.restart == Restart::Temporary => Answer::Skip,
-            _ => Answer::Start(waits.unwrap_or(now).max(now)),
+        let answer = if parked && own {
+            Answer::Park
+        } else if parked && !by_operator {
+            Answer::Skip
+        } else if over && own {
+            Answer::GiveUp
+        } else if over || (along && look.restart == Restart::Temporary) {
+            Answer::Skip
+        } else {
+            Answer::Start(waits.unwrap_or(now).max(now))
         };
         if let Answer::Start(at) = answer {
             member.started_at = at;
@@ -708,10 +710,10 @@ mod tests {
             unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
         account.notice("a", &crashed, Time(2001));
         assert_eq!(account.answer("a", &crashed, Time(2001)).0, Answer::Park);
-        let by_hand =
+        let by_operator =
             unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
-        account.notice("a", &by_hand, Time(5000));
-        assert_eq!(account.answer("a", &by_hand, Time(5000)).0, Answer::Start(Time(5000)));
+        account.notice("a", &by_operator, Time(5000));
+        assert_eq!(account.answer("a", &by_operator, Time(5000)).0, Answer::Start(Time(5000)));
     }
 
     #[test]

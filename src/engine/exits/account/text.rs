@@ -14,25 +14,30 @@ use crate::interface::time::Time;
 impl Display for Terms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = Vec::new();
-        words.extend(self.intensity.map(|(most, period)| format!("intensity={most}/{period}s")));
-        words.extend(self.backoff.as_ref().map(|b| {
+        if let Some((most, period)) = self.intensity {
+            words.push(format!("intensity={most}/{period}s"));
+        }
+        if let Some(b) = &self.backoff {
             let [first, max, reset] = [b.first, b.max, b.reset_after].map(|time| time.as_millis());
             let immediate = b.immediate;
             let factor = b.factor;
             let jitter = b.jitter_percent;
-            format!("backoff={immediate},{first}ms,{factor},{max}ms,{jitter},{reset}ms")
-        }));
-        words.extend(self.limit.as_ref().map(|limit| {
+            words
+                .push(format!("backoff={immediate},{first}ms,{factor},{max}ms,{jitter},{reset}ms"));
+        }
+        if let Some(limit) = &self.limit {
             let parks = if limit.exhausted == Exhausted::Park { ",park" } else { "" };
             let retry = limit.retry_after.map(|time| format!(",{}ms", time.as_millis()));
-            format!(
+            words.push(format!(
                 "limit={}/{}s{parks}{}",
                 limit.intensity,
                 limit.period,
                 retry.unwrap_or_default()
-            )
-        }));
-        words.extend(self.retries.then(|| "retries".to_owned()));
+            ));
+        }
+        if self.retries {
+            words.push("retries".to_owned());
+        }
         f.write_str(&words.join(" "))
     }
 }
