@@ -283,7 +283,7 @@ impl FailoverReader<'_> {
         let failback = match mode {
             "never" => Failback::Never,
             "manual" => Failback::Manual,
-            _ => Failback::FailbackConditions(FailbackConditions {
+            _ => Failback::Earned(FailbackConditions {
                 steady: time("steady", 5),
                 quiet: time("quiet", 10),
                 flap: time("flap", 60),

@@ -100,7 +100,7 @@ impl Cluster {
 
     fn check_failback(&mut self, i: usize, epoch: Epoch, to: &Name) -> FailbackCheck {
         let now = self.now;
-        let Failback::FailbackConditions(earned) = self.config.groups[i].failback.clone() else {
+        let Failback::Earned(earned) = self.config.groups[i].failback.clone() else {
             return FailbackCheck::Blocked("failback is manual".into(), None);
         };
         let GroupState::Active { quiet, .. } = self.local_groups[i].here else {

@@ -41,7 +41,7 @@ pub enum Failback {
     /// The group stays on its node as long as it can run there.
     Never,
     /// The group returns automatically once these conditions are met.
-    FailbackConditions(FailbackConditions),
+    Earned(FailbackConditions),
 }
 
 /// The conditions for an automatic failback. If the group does not come up on the preferred node,

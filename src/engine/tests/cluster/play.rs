@@ -53,7 +53,7 @@ pub fn with_auto_failback(group: Group, probe: bool) -> Group {
         flap: Duration::from_secs(60),
         probe,
     };
-    Group { failback: Failback::FailbackConditions(earned), ..group }
+    Group { failback: Failback::Earned(earned), ..group }
 }
 
 /// How a simulated tree behaves when it is started.

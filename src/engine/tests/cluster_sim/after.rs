@@ -125,7 +125,7 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
             wrong = Some(format!("I6: {} is nowhere, and {node} is able", group.name));
         }
 
-        if let (Failback::FailbackConditions(_), false, true) =
+        if let (Failback::Earned(_), false, true) =
             (&group.failback, has_placement_rules(world, group), best)
         {
             let home =

@@ -293,7 +293,7 @@ fn random_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Gr
     group.failback = match r.below(3) {
         0 => Failback::Manual,
         1 => Failback::Never,
-        _ => Failback::FailbackConditions(FailbackConditions {
+        _ => Failback::Earned(FailbackConditions {
             steady: Duration::from_millis(1000 + r.below(8000) as u64),
             quiet: Duration::from_millis(r.below(8000) as u64),
             flap: Duration::from_millis(r.below(15_000) as u64),
