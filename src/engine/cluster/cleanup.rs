@@ -77,8 +77,9 @@ impl Cleanup {
 
     /// A record that the store has lost was not forgiven.
     pub fn note_lost_writes(&mut self) {
-        self.failure =
-            self.failure.take().map(|Failure { why, .. }| Failure { why, ..Failure::default() });
+        if let Some(Failure { why, .. }) = self.failure.take() {
+            self.failure = Some(Failure { why, ..Failure::default() });
+        }
     }
 }
 
@@ -122,18 +123,20 @@ impl Cluster {
         if let Some(failure) = &mut cleanup.failure {
             failure.is_unconfirmed = false;
         }
-        self.dirty |= std::mem::replace(&mut cleanup.is_pending, is_pending) != is_pending;
+        self.dirty |= cleanup.is_pending != is_pending;
+        cleanup.is_pending = is_pending;
     }
 
     /// Returns the groups whose failed cleanup the embedder must forget.
     #[doc(hidden)]
     pub fn take_forgiven_cleanups(&mut self) -> Vec<Name> {
-        let groups = self.config.groups.iter().zip(&mut self.local_groups);
-        groups
-            .filter_map(|(group, local)| {
-                std::mem::take(&mut local.cleanup.is_forgiven).then(|| group.name.clone())
-            })
-            .collect()
+        let mut forgiven = Vec::new();
+        for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {
+            if std::mem::take(&mut local.cleanup.is_forgiven) {
+                forgiven.push(group.name.clone());
+            }
+        }
+        forgiven
     }
 
     /// Ends the failures that an operator has forgiven, or for which this node was fenced.
@@ -171,9 +174,10 @@ impl Cluster {
         for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
             let key = record_key(&group.name, &self.config.me);
             let revision = self.register.revision_of(&key);
-
+            if draft.is_full() {
+                return;
+            }
             match &local.cleanup.failure {
-                _ if draft.is_full() => return,
                 Some(Failure { record: Some(record), is_stored: false, .. }) => {
                     draft.require(key.clone(), revision);
                     draft.put(key, Value::Avoid(record.clone()));

@@ -35,8 +35,9 @@ impl Cluster {
 
     /// Returns whether a group that is down must not be assigned yet.
     pub(super) fn is_contained(&self, i: usize) -> bool {
-        let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
-        let GroupState::Released { epoch, then } = &local.here else { return false };
+        let group = &self.config.groups[i];
+        let local = &self.local_groups[i];
+        let GroupState::Released { epoch, then } = &local.state else { return false };
         if local.cleanup.is_done() || self.owned_epoch(i) != Some(*epoch) {
             return false;
         }
@@ -68,14 +69,15 @@ impl Cluster {
     /// Returns whether ending the term would let another node run a group. In a shutdown, the other
     /// groups stop first.
     fn is_fencing_due(&self, i: usize) -> bool {
-        let mut groups = self.config.groups.iter().zip(&self.local_groups);
-        match self.leaving {
-            _ if self.config.groups[i].fencing == Fencing::None => false,
-            Some(_) => groups.all(|(group, local)| local.held(&group.name).is_none()),
-            None => {
-                self.register.maintenance().is_none()
-                    && self.alternative_node(i, &self.placement()).is_some()
-            }
+        if self.config.groups[i].fencing == Fencing::None {
+            return false;
+        }
+        if self.leaving.is_some() {
+            let mut groups = self.config.groups.iter().zip(&self.local_groups);
+            groups.all(|(group, local)| local.held(&group.name).is_none())
+        } else {
+            self.register.maintenance().is_none()
+                && self.alternative_node(i, &self.placement()).is_some()
         }
     }
 
@@ -84,9 +86,14 @@ impl Cluster {
         let (first, last) = self.local_groups[i].unkillable?;
         let is_stuck = first + EXIT_TIME <= last && self.now < last + REPORT_GAP;
 
-        (is_stuck && self.owned_epoch(i).is_some() && self.is_fencing_due(i)).then(|| {
-            format!("a process of {} was killed but has not exited", self.config.groups[i].name)
-        })
+        if is_stuck && self.owned_epoch(i).is_some() && self.is_fencing_due(i) {
+            Some(format!(
+                "a process of {} was killed but has not exited",
+                self.config.groups[i].name
+            ))
+        } else {
+            None
+        }
     }
 
     /// Returns why this node must be fenced, if it must.
@@ -101,7 +108,7 @@ impl Cluster {
         let is_suspended = self.register.maintenance().is_some()
             && self.leaving.is_none()
             && self.requested_stop(group).is_none();
-        let why = match &self.local_groups[i].here {
+        let why = match &self.local_groups[i].state {
             GroupState::Released { then, .. } => then.why.clone(),
             _ if is_suspended
                 || !self.is_stale_assignment(i)
@@ -125,17 +132,17 @@ impl Cluster {
         }
 
         let at = retries_at.unwrap_or(self.now + self.config.timing.wait);
-        match why {
-            _ if at > self.now => {
-                self.local_groups[i].retries_at = Some(at);
-                self.wake_at(at);
-            }
-            _ if matches!(&self.local_groups[i].here, GroupState::Released { then, .. } if then.stays) =>
-                {}
-            Why::GaveUp(why) => {
-                self.restart_here(i, Why::GaveUp(format!("{why}, and then {failure}")))
-            }
-            why => self.restart_here(i, why),
+        let is_restarting =
+            matches!(&self.local_groups[i].state, GroupState::Released { then, .. } if then.stays);
+        if at > self.now {
+            self.local_groups[i].retries_at = Some(at);
+            self.wake_at(at);
+        } else if !is_restarting {
+            let why = match why {
+                Why::GaveUp(why) => Why::GaveUp(format!("{why}, and then {failure}")),
+                why => why,
+            };
+            self.restart_here(i, why);
         }
         None
     }

@@ -205,7 +205,9 @@ impl Cluster {
         let local = &mut self.local_groups[i];
 
         // The group's own mount must not look like a holder's just after a handover.
-        if report.as_ref().is_some_and(|report| local.seen > Epoch(0) && report.epoch <= local.seen)
+        if report
+            .as_ref()
+            .is_some_and(|report| local.last_epoch > Epoch(0) && report.epoch <= local.last_epoch)
         {
             report = Some(DiskReport::default());
         }
@@ -298,7 +300,8 @@ impl Cluster {
         i: usize,
         placement: &Placement,
     ) -> Option<(Option<Name>, Why)> {
-        let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
+        let group = &self.config.groups[i];
+        let local = &self.local_groups[i];
         let epoch = self.owned_epoch(i)?;
         if !self.must_wait_for_disk(i, epoch) {
             return None;

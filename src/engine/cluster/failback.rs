@@ -29,6 +29,22 @@ use std::time::Duration;
 /// A successful probe stays valid for this long, or for `steady` if that is longer.
 const PROBE_VALIDITY: Duration = Duration::from_secs(60);
 
+/// What this node knows about the failback of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct FailbackState {
+    /// When a failback of the group, or its rollback, was last seen on any node.
+    pub last_seen_at: Option<Time>,
+    /// The last reported reason why a failback is waiting.
+    pub reported_wait: Option<String>,
+    /// The preferred node from which a probe is to be requested.
+    pub probe_node: Option<Name>,
+    /// When a probe was last requested.
+    pub probe_requested_at: Option<Time>,
+    /// The epoch of a probe that the owner has requested from this node, and its result once it
+    /// has finished.
+    pub own_probe: Option<(Epoch, Option<Result<(), String>>)>,
+}
+
 /// Whether a group may fail back now.
 enum FailbackCheck {
     /// All conditions are met.
@@ -41,14 +57,15 @@ impl Cluster {
     /// Begins the failback of a local group if it is allowed, and otherwise reports what it waits
     /// for.
     pub(super) fn consider_failback(&mut self, i: usize, epoch: Epoch, effects: &mut Vec<Effect>) {
-        let up = matches!(self.local_groups[i].here, GroupState::Active { .. });
-        let Some(to) = self.failback_target(i, epoch).filter(|_| up) else {
-            self.local_groups[i].waits = None;
+        let is_up = matches!(self.local_groups[i].state, GroupState::Active { .. });
+        let target = if is_up { self.failback_target(i, epoch) } else { None };
+        let Some(to) = target else {
+            self.local_groups[i].failback.reported_wait = None;
             return;
         };
         match self.check_failback(i, epoch, &to) {
             FailbackCheck::Allowed => {
-                self.local_groups[i].waits = None;
+                self.local_groups[i].failback.reported_wait = None;
                 let then = Handover { to: Some(to), ..Handover::because(Why::Failback) };
                 if self.may_leave(i, epoch, &then, effects) {
                     self.stop_group(i, then, effects);
@@ -58,8 +75,8 @@ impl Cluster {
                 if let Some(at) = at {
                     self.wake_at(at);
                 }
-                if self.local_groups[i].waits.as_ref() != Some(&why) {
-                    self.local_groups[i].waits = Some(why.clone());
+                if self.local_groups[i].failback.reported_wait.as_ref() != Some(&why) {
+                    self.local_groups[i].failback.reported_wait = Some(why.clone());
                     let group = self.config.groups[i].name.clone();
                     effects.push(Effect::Fact(Fact::FailbackWaits { group, to, why }));
                 }
@@ -100,10 +117,10 @@ impl Cluster {
 
     fn check_failback(&mut self, i: usize, epoch: Epoch, to: &Name) -> FailbackCheck {
         let now = self.now;
-        let Failback::Earned(earned) = self.config.groups[i].failback.clone() else {
+        let Failback::Earned(conditions) = self.config.groups[i].failback.clone() else {
             return FailbackCheck::Blocked("failback is manual".into(), None);
         };
-        let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
+        let GroupState::Active { quiet, .. } = self.local_groups[i].state else {
             return FailbackCheck::Blocked(String::new(), None);
         };
         if let Some((node, _)) = self.register.failed_cleanups(&self.config.groups[i].name).first()
@@ -126,7 +143,7 @@ impl Cluster {
             );
         }
 
-        let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {
+        let Some(steady) = self.peers.get(to).map(|peer| peer.steady + conditions.steady) else {
             return FailbackCheck::Blocked(format!("no heartbeat from {to} has been seen"), None);
         };
         if steady > now {
@@ -138,15 +155,18 @@ impl Cluster {
             );
         }
 
-        if quiet + earned.quiet > now {
+        if quiet + conditions.quiet > now {
             return FailbackCheck::Blocked(
                 "the group has not been running for long enough without a restart (see `failback.quiet`)"
                     .into(),
-                Some(quiet + earned.quiet),
+                Some(quiet + conditions.quiet),
             );
         }
-        if let Some(flap) =
-            self.local_groups[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now)
+        if let Some(flap) = self.local_groups[i]
+            .failback
+            .last_seen_at
+            .map(|at| at + conditions.flap)
+            .filter(|flap| *flap > now)
         {
             return FailbackCheck::Blocked(
                 "the last failback was too recent (see `failback.flap`)".into(),
@@ -158,7 +178,11 @@ impl Cluster {
             let again = now + self.config.timing.beat;
             return FailbackCheck::Blocked(format!("a heartbeat of {to} is overdue"), Some(again));
         }
-        if earned.probe { self.check_probe(i, epoch, to, &earned) } else { FailbackCheck::Allowed }
+        if conditions.probe {
+            self.check_probe(i, epoch, to, &conditions)
+        } else {
+            FailbackCheck::Allowed
+        }
     }
 
     /// Returns group `i`, or a local group that would follow it, if `to` has another release of
@@ -181,22 +205,22 @@ impl Cluster {
         i: usize,
         epoch: Epoch,
         to: &Name,
-        earned: &FailbackConditions,
+        conditions: &FailbackConditions,
     ) -> FailbackCheck {
         let group = &self.config.groups[i].name;
-        let asked =
+        let request =
             self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);
-        let again = self.local_groups[i].asked.map_or(self.now, |at| at + earned.steady);
-        let fresh = self.local_groups[i]
-            .asked
-            .is_some_and(|at| self.now < at + earned.steady.max(PROBE_VALIDITY));
-        match asked.map(|probe| probe.result.clone()) {
-            Some(Some(Ok(()))) if fresh => return FailbackCheck::Allowed,
+        let requested_at = self.local_groups[i].failback.probe_requested_at;
+        let again = requested_at.map_or(self.now, |at| at + conditions.steady);
+        let is_valid =
+            requested_at.is_some_and(|at| self.now < at + conditions.steady.max(PROBE_VALIDITY));
+        match request.map(|probe| probe.result.clone()) {
+            Some(Some(Ok(()))) if is_valid => return FailbackCheck::Allowed,
             Some(Some(Err(why))) if again > self.now => {
                 return FailbackCheck::Blocked(format!("{to} cannot run it: {why}"), Some(again));
             }
             Some(None) => {}
-            Some(Some(_)) | None => self.local_groups[i].ask = Some(to.clone()),
+            Some(Some(_)) | None => self.local_groups[i].failback.probe_node = Some(to.clone()),
         }
         FailbackCheck::Blocked(format!("{to} is checking whether it can run the group"), None)
     }
@@ -210,20 +234,20 @@ impl Cluster {
                 .probe(group)
                 .filter(|probe| probe.node == self.config.me && probe.result.is_none());
             let asked = probe.map(|probe| probe.epoch);
-            let running = self.local_groups[i].probing.as_ref().map(|(epoch, _)| *epoch);
+            let running = self.local_groups[i].failback.own_probe.as_ref().map(|(epoch, _)| *epoch);
             if asked == running {
                 continue;
             }
             if asked.is_some() {
                 effects.push(Effect::Probe { group: group.clone() });
             }
-            self.local_groups[i].probing = asked.map(|epoch| (epoch, None));
+            self.local_groups[i].failback.own_probe = asked.map(|epoch| (epoch, None));
         }
     }
 
     pub(super) fn handle_probe_result(&mut self, group: &Name, result: Result<(), String>) {
         let Some(i) = self.group_index(group) else { return };
-        if let Some((_, answer @ None)) = &mut self.local_groups[i].probing {
+        if let Some((_, answer @ None)) = &mut self.local_groups[i].failback.own_probe {
             *answer = Some(result);
             self.dirty = true;
         }
@@ -231,7 +255,7 @@ impl Cluster {
 
     /// Returns the probe result to write, with the revision of the request that it answers.
     pub(super) fn probe_result_to_write(&self, i: usize) -> Option<(u64, Value)> {
-        let (epoch, result) = self.local_groups[i].probing.clone()?;
+        let (epoch, result) = self.local_groups[i].failback.own_probe.clone()?;
         let group = &self.config.groups[i].name;
         let probe = self.register.probe(group)?;
         let open = probe.node == self.config.me && probe.epoch == epoch && probe.result.is_none();

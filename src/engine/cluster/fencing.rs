@@ -57,7 +57,7 @@ impl FenceState {
 
 impl FenceAttempt {
     /// Returns the status that is shown to operators.
-    pub fn for_people(&self) -> Fenced {
+    pub fn status(&self) -> Fenced {
         match &self.state {
             FenceState::Scheduled { .. } | FenceState::Running { before: None } => Fenced::Tried,
             FenceState::Done { .. } => Fenced::Off,

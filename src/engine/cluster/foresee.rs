@@ -29,8 +29,8 @@ impl View {
         let mut presence: BTreeMap<Name, Presence> = self
             .seen
             .iter()
-            .map(|(node, sight)| {
-                let presence = match sight {
+            .map(|(node, status)| {
+                let presence = match status {
                     HeartbeatStatus::Absent => Presence::Absent,
                     HeartbeatStatus::Fresh { .. } => Presence::Alive,
                     HeartbeatStatus::Silent { .. } => Presence::Silent,
@@ -115,11 +115,8 @@ impl View {
                 *order
             });
             let has_rules = at < self.groups.len();
-            let predicted = to
-                .as_ref()
-                .ok()
-                .filter(|_| has_rules)
-                .and_then(|_| self.predict_downtime(group, &from));
+            let predicted =
+                if to.is_ok() && has_rules { self.predict_downtime(group, &from) } else { None };
             foreseen.push(Foreseen { group: group.name.clone(), from, to, order, predicted });
         }
 

@@ -12,6 +12,7 @@
 //! is later than both the start of its term and every epoch that the group had here.
 
 use super::cleanup::Cleanup;
+use super::failback::FailbackState;
 use super::machine::Cluster;
 use super::outage::stopped_by_an_operator;
 use super::prepare::Preparation;
@@ -26,23 +27,16 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LocalGroup {
     /// The group's state on this node. Only [`LocalGroup::set_state`] changes it.
-    pub here: GroupState,
+    pub state: GroupState,
     /// The last epoch under which the group ran here in this term.
-    pub seen: Epoch,
+    pub last_epoch: Epoch,
     /// When this node first noticed that the group needs an owner.
-    pub free: Option<Time>,
+    pub unowned_since: Option<Time>,
     /// When to delete the record that the group gave up on this node.
-    pub forgive: Option<Time>,
-    /// When a failback of the group, or its rollback, was last seen on any node.
-    pub flapped: Option<Time>,
-    /// The last reported reason why a failback is waiting.
-    pub waits: Option<String>,
-    /// The preferred node from which a probe is to be requested.
-    pub ask: Option<Name>,
-    /// When a probe was last requested.
-    pub asked: Option<Time>,
+    pub clear_failure_at: Option<Time>,
+    pub failback: FailbackState,
     /// The revision of a move request that cannot be carried out and is to be deleted.
-    pub forget: Option<u64>,
+    pub move_to_delete: Option<u64>,
     /// When the group leaves this node because of a lost link.
     pub leaves_link_at: Option<Time>,
     /// When the group leaves this node because it waits for a mount.
@@ -66,9 +60,6 @@ pub(super) struct LocalGroup {
     pub unkillable: Option<(Time, Time)>,
     /// The epoch in which the group was last reported as stuck.
     pub stuck: Option<Epoch>,
-    /// The epoch of a probe that the owner has requested from this node, and its result once it
-    /// has finished.
-    pub probing: Option<(Epoch, Option<Result<(), String>>)>,
     /// The duration of the group's last start on this node, in milliseconds.
     pub start_took: Option<u64>,
     /// The duration of the group's last stop on this node, in milliseconds.
@@ -114,7 +105,7 @@ impl Handover {
     /// Rebuilds a handover that the previous daemon had begun.
     fn resumed(why: Why) -> Handover {
         let failed = match &why {
-            Why::GaveUp(words) | Why::Rollback(words) => Some(words.clone()),
+            Why::GaveUp(reason) | Why::Rollback(reason) => Some(reason.clone()),
             Why::Late => Some(NOT_READY_IN_TIME.into()),
             _ => None,
         };
@@ -123,18 +114,18 @@ impl Handover {
 }
 
 impl LocalGroup {
-    /// Sets the state and records its epoch. Nothing else may write `here`.
-    pub fn set_state(&mut self, here: GroupState) {
-        self.here = here;
+    /// Sets the state and records its epoch. Nothing else may write `state`.
+    pub fn set_state(&mut self, state: GroupState) {
+        self.state = state;
         if let Some(epoch) = self.epoch() {
-            self.seen = self.seen.max(epoch);
+            self.last_epoch = self.last_epoch.max(epoch);
         }
     }
 
     /// Returns the epoch under which the group runs here, or was released and is not yet
     /// reassigned.
     pub fn epoch(&self) -> Option<Epoch> {
-        match self.here {
+        match self.state {
             GroupState::Absent => None,
             GroupState::Starting { epoch, .. }
             | GroupState::Active { epoch, .. }
@@ -145,7 +136,7 @@ impl LocalGroup {
 
     /// Returns the state to save for the next daemon.
     pub fn held(&self, group: &Name) -> Option<Held> {
-        let (epoch, up, stopping) = match &self.here {
+        let (epoch, up, stopping) = match &self.state {
             GroupState::Absent | GroupState::Released { .. } => return None,
             GroupState::Starting { epoch, .. } => (*epoch, false, None),
             GroupState::Active { epoch, .. } => (*epoch, true, None),
@@ -178,9 +169,9 @@ impl Cluster {
         if self.active_term().is_none() {
             return;
         }
-        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
+        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
             let group = group.name.clone();
-            match part.here {
+            match local.state {
                 GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. } => {
                     effects.push(Effect::Keep { group, epoch })
                 }
@@ -195,39 +186,45 @@ impl Cluster {
 
     /// Starts the groups that were newly assigned to this node, in start order.
     pub(super) fn start_assigned_groups(&mut self, effects: &mut Vec<Effect>) {
-        let Some(standing) = self.active_term().filter(|standing| standing.armed) else { return };
+        let Some(active) = self.active_term().filter(|active| active.armed) else { return };
         if !self.watch.is_known() || self.leaving.is_some() {
             return;
         }
 
-        let term = standing.term;
-        let oldest = standing.seen;
+        let term = active.term;
+        let oldest = active.seen;
         for i in 0..self.local_groups.len() {
             let Some(epoch) = self.owned_epoch(i) else { continue };
-            let part = &self.local_groups[i];
-            let new = part.here == GroupState::Absent && epoch.0 > oldest && epoch > part.seen;
-            if !new || self.violates_apart(i) || !self.may_start(i) || !self.is_disk_free(i, epoch)
+            let local = &self.local_groups[i];
+            let is_new =
+                local.state == GroupState::Absent && epoch.0 > oldest && epoch > local.last_epoch;
+            if !is_new
+                || self.violates_apart(i)
+                || !self.may_start(i)
+                || !self.is_disk_free(i, epoch)
             {
                 continue;
             }
 
-            let part = &mut self.local_groups[i];
-            part.set_state(GroupState::Starting { epoch, since: self.now });
-            part.disk = part.disk.is_some().then(DiskReport::default);
-            part.waits = None;
-            part.leaves_mount_at = None;
-            part.ask = None;
-            part.asked = None;
-            part.leaves_link_at = None;
+            let local = &mut self.local_groups[i];
+            local.set_state(GroupState::Starting { epoch, since: self.now });
+            if let Some(report) = &mut local.disk {
+                *report = DiskReport::default();
+            }
+            local.failback.reported_wait = None;
+            local.failback.probe_node = None;
+            local.failback.probe_requested_at = None;
+            local.leaves_mount_at = None;
+            local.leaves_link_at = None;
             let group = self.config.groups[i].name.clone();
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));
             effects.push(Effect::Start { group, epoch, term });
         }
 
         // The newest accepted epoch is saved, so that the next daemon accepts only later ones.
-        let newest = self.local_groups.iter().map(|part| part.seen.0).max().unwrap_or(0);
-        if let Some(standing) = self.active_term_mut() {
-            standing.accepted = standing.accepted.max(newest);
+        let newest = self.local_groups.iter().map(|local| local.last_epoch.0).max().unwrap_or(0);
+        if let Some(active) = self.active_term_mut() {
+            active.accepted = active.accepted.max(newest);
         }
     }
 
@@ -241,11 +238,11 @@ impl Cluster {
     /// must be assigned again. This is the case, for example, if it was assigned before this
     /// term or has been released since.
     pub(super) fn is_stale_assignment(&self, i: usize) -> bool {
-        let (Some(standing), Some(epoch)) = (self.active_term(), self.owned_epoch(i)) else {
+        let (Some(active), Some(epoch)) = (self.active_term(), self.owned_epoch(i)) else {
             return false;
         };
-        let old = epoch.0 <= standing.seen || epoch <= self.local_groups[i].seen;
-        self.local_groups[i].here == GroupState::Absent
+        let old = epoch.0 <= active.seen || epoch <= self.local_groups[i].last_epoch;
+        self.local_groups[i].state == GroupState::Absent
             && (old || self.leaving.is_some() || self.violates_apart(i))
     }
 
@@ -253,20 +250,21 @@ impl Cluster {
     /// happen when two nodes make assignments at the same time.
     pub(super) fn violates_apart(&self, i: usize) -> bool {
         let group = &self.config.groups[i];
-        let here = self
+        let present = self
             .config
             .groups
             .iter()
             .zip(&self.local_groups)
-            .filter(|(_, part)| part.here != GroupState::Absent);
-        here.map(|(other, _)| other)
+            .filter(|(_, local)| local.state != GroupState::Absent);
+        present
+            .map(|(other, _)| other)
             .any(|other| group.apart.contains(&other.name) || other.apart.contains(&group.name))
     }
 
     /// Stops a group so that it can be handed over as `then` specifies.
     pub(super) fn stop_group(&mut self, i: usize, then: Handover, effects: &mut Vec<Effect>) {
         let (GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. }) =
-            self.local_groups[i].here
+            self.local_groups[i].state
         else {
             return;
         };
@@ -285,7 +283,7 @@ impl Cluster {
     ) {
         let now = self.now;
         let Some(i) = self.group_index(group) else { return };
-        let GroupState::Starting { epoch: own, since } = self.local_groups[i].here else { return };
+        let GroupState::Starting { epoch: own, since } = self.local_groups[i].state else { return };
         if own != epoch {
             return;
         }
@@ -300,7 +298,7 @@ impl Cluster {
     pub(super) fn handle_service_restart(&mut self, group: &Name) {
         let now = self.now;
         let Some(i) = self.group_index(group) else { return };
-        if let GroupState::Active { epoch, .. } = self.local_groups[i].here {
+        if let GroupState::Active { epoch, .. } = self.local_groups[i].state {
             self.local_groups[i].set_state(GroupState::Active { epoch, quiet: now });
             self.dirty = true;
         }
@@ -320,7 +318,7 @@ impl Cluster {
         };
 
         let is_stopped = how == Down::Stopped;
-        let (took, then) = match (&self.local_groups[i].here, how) {
+        let (took, then) = match (&self.local_groups[i].state, how) {
             (GroupState::Absent | GroupState::Released { .. }, _) => return,
             (GroupState::Stopping { since, .. }, Down::Stopped) => {
                 (Some(*since), Handover::because(stopped_by_an_operator()))
@@ -337,10 +335,10 @@ impl Cluster {
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
 
-        let part = &mut self.local_groups[i];
-        part.cleanup.note_group_down();
-        part.stop_took = took.or(part.stop_took);
-        part.set_state(GroupState::Released { epoch, then });
+        let local = &mut self.local_groups[i];
+        local.cleanup.note_group_down();
+        local.stop_took = took.or(local.stop_took);
+        local.set_state(GroupState::Released { epoch, then });
         if is_stopped {
             self.note_stop(group, epoch);
         }
@@ -388,7 +386,7 @@ impl Cluster {
             }
             return;
         };
-        if matches!(self.local_groups[i].here, GroupState::Released { .. }) {
+        if matches!(self.local_groups[i].state, GroupState::Released { .. }) {
             return;
         }
         if self.local_groups[i].stuck.replace(epoch) != Some(epoch) {
@@ -416,7 +414,7 @@ impl Cluster {
             if self.owned_epoch(i) == Some(epoch) {
                 continue;
             }
-            if matches!(self.local_groups[i].here, GroupState::Released { .. }) {
+            if matches!(self.local_groups[i].state, GroupState::Released { .. }) {
                 self.local_groups[i].set_state(GroupState::Absent);
                 self.dirty = true;
             } else {
@@ -431,9 +429,9 @@ impl Cluster {
 
     /// Forgets all local groups after the term has ended and they were killed.
     pub(super) fn reset_groups(&mut self) {
-        for part in &mut self.local_groups {
-            part.set_state(GroupState::Absent);
-            part.seen = Epoch::default();
+        for local in &mut self.local_groups {
+            local.set_state(GroupState::Absent);
+            local.last_epoch = Epoch::default();
         }
     }
 
@@ -441,8 +439,8 @@ impl Cluster {
     /// publish.
     pub(super) fn state_to_write(&self, i: usize) -> Option<State> {
         use super::register::Phase;
-        let part = &self.local_groups[i];
-        let (epoch, phase) = match &part.here {
+        let local = &self.local_groups[i];
+        let (epoch, phase) = match &local.state {
             GroupState::Absent | GroupState::Released { .. } => return None,
             GroupState::Starting { epoch, .. } => (*epoch, Phase::Starting),
             GroupState::Active { epoch, .. } => (*epoch, Phase::Active),
@@ -459,9 +457,9 @@ impl Cluster {
         phase: super::register::Phase,
     ) -> Option<State> {
         let before = self.register.state(&self.config.groups[i].name);
-        let part = &self.local_groups[i];
-        let start_took = part.start_took.or(before.and_then(|state| state.start_took));
-        let stop_took = part.stop_took.or(before.and_then(|state| state.stop_took));
+        let local = &self.local_groups[i];
+        let start_took = local.start_took.or(before.and_then(|state| state.start_took));
+        let stop_took = local.stop_took.or(before.and_then(|state| state.stop_took));
         let state = State { epoch, phase, start_took, stop_took, since: self.wall };
         let same =
             before.is_some_and(|before| State { since: before.since, ..state.clone() } == *before);

@@ -28,7 +28,7 @@ impl Cluster {
         }
         for i in 0..self.local_groups.len() {
             let (GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. }) =
-                self.local_groups[i].here
+                self.local_groups[i].state
             else {
                 continue;
             };
@@ -120,21 +120,21 @@ impl Cluster {
     pub(super) fn drop_impossible_moves(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.local_groups.len() {
             let (GroupState::Starting { .. } | GroupState::Active { .. }) =
-                self.local_groups[i].here
+                self.local_groups[i].state
             else {
-                self.local_groups[i].forget = None;
+                self.local_groups[i].move_to_delete = None;
                 continue;
             };
             let group = &self.config.groups[i].name;
             let Some(request) =
                 self.register.wish(group).filter(|request| self.may_decide() || request.is_stop())
             else {
-                self.local_groups[i].forget = None;
+                self.local_groups[i].move_to_delete = None;
                 continue;
             };
 
             let revision = self.register.revision_of(&Key::Move(group.clone()));
-            if request.is_stop() || self.local_groups[i].forget == Some(revision) {
+            if request.is_stop() || self.local_groups[i].move_to_delete == Some(revision) {
                 continue;
             }
 
@@ -147,15 +147,15 @@ impl Cluster {
                 }
                 None => {
                     let mut others = rules.nodes.iter().filter(|node| **node != self.config.me);
-                    let none = others.all(|node| placement.refusal(rules, node).is_some());
-                    none.then(|| "no other node can run it".into())
+                    let has_no_target = others.all(|node| placement.refusal(rules, node).is_some());
+                    has_no_target.then(|| "no other node can run it".into())
                 }
             };
 
             // The request is kept if the target node may still turn out to be alive.
             let Some(why) = why else { continue };
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why }));
-            self.local_groups[i].forget = Some(revision);
+            self.local_groups[i].move_to_delete = Some(revision);
         }
     }
 
@@ -185,12 +185,9 @@ impl Cluster {
     }
 
     fn start_timed_out(&mut self, i: usize) -> bool {
-        let (GroupState::Starting { since, .. }, Some(within)) =
-            (&self.local_groups[i].here, self.config.groups[i].start_within)
-        else {
-            return false;
-        };
-        let at = *since + within;
+        let GroupState::Starting { since, .. } = self.local_groups[i].state else { return false };
+        let Some(within) = self.config.groups[i].start_within else { return false };
+        let at = since + within;
         if at > self.now {
             self.wake_at(at);
         }

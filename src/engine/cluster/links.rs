@@ -30,19 +30,22 @@ impl Cluster {
         let group = &self.config.groups[i];
         let is_lost = self.lost_links.iter().any(|(of, _)| *of == group.name);
         let may_move = is_lost && self.register.maintenance().is_none();
-        let obstacles = may_move.then(|| self.placement().obstacles(group, &self.config.me));
-        let device = obstacles.into_iter().flatten().find_map(|obstacle| match obstacle {
+        let obstacles =
+            if may_move { self.placement().obstacles(group, &self.config.me) } else { Vec::new() };
+        let device = obstacles.into_iter().find_map(|obstacle| match obstacle {
             Obstacle::NoLink(device) => Some(device),
             _ => None,
         });
-        let part = &mut self.local_groups[i];
-        part.leaves_link_at =
-            device.as_ref().map(|_| part.leaves_link_at.unwrap_or(self.now + SETTLING_TIME));
-        let at = part.leaves_link_at?;
+        let local = &mut self.local_groups[i];
+        let Some(device) = device else {
+            local.leaves_link_at = None;
+            return None;
+        };
+        let at = *local.leaves_link_at.get_or_insert(self.now + SETTLING_TIME);
         if at > self.now {
             self.wake_at(at);
             return None;
         }
-        device.map(|device| Handover::because(Why::NoLink(device)))
+        Some(Handover::because(Why::NoLink(device)))
     }
 }

@@ -31,8 +31,8 @@ impl Cluster {
     /// heartbeats that they sent meanwhile.
     pub(super) fn compensate_for_late_wakeup(&mut self, late: Duration) {
         if late >= self.config.timing.beat {
-            for seen in self.peers.values_mut().filter(|seen| !seen.silent) {
-                seen.at = seen.at + late;
+            for peer in self.peers.values_mut().filter(|peer| !peer.silent) {
+                peer.at = peer.at + late;
             }
         }
     }
@@ -50,32 +50,32 @@ impl Cluster {
             self.register.member(node).map_or(Duration::ZERO, |member| member.timing.hold / 2);
         // A change between two reads proves that the node is alive. Two keys from the same read
         // prove nothing.
-        let known = self.peers.get(node).is_some_and(|seen| seen.at < now);
-        let seen = self.peers.entry(node.clone()).or_insert(Peer {
+        let known = self.peers.get(node).is_some_and(|peer| peer.at < now);
+        let peer = self.peers.entry(node.clone()).or_insert(Peer {
             at: now,
             steady: now,
             proved: false,
             silent: false,
         });
 
-        if epoch || now.since(seen.at) > gap {
-            seen.steady = now;
+        if epoch || now.since(peer.at) > gap {
+            peer.steady = now;
         }
-        seen.at = now;
+        peer.at = now;
 
-        let now_proved = live || (!epoch && (seen.proved || known));
-        let proved = std::mem::replace(&mut seen.proved, now_proved);
-        if std::mem::take(&mut seen.silent) {
+        let was_proved = peer.proved;
+        peer.proved = live || (!epoch && (was_proved || known));
+        if std::mem::take(&mut peer.silent) {
             effects.push(Effect::Fact(Fact::NodeBack { node: node.clone() }));
             self.dirty = true;
         }
-        self.dirty |= !proved;
+        self.dirty |= !was_proved;
     }
 
     /// Records that a node's term has ended, so its earlier heartbeats no longer count.
     pub(super) fn record_peer_term_end(&mut self, node: &Name) {
-        if let Some(seen) = self.peers.get_mut(node) {
-            seen.proved = false;
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.proved = false;
         }
     }
 
@@ -84,18 +84,22 @@ impl Cluster {
         if !self.watch.is_known() {
             return;
         }
-        let is_overdue = |(node, seen): &(&Name, &Peer)| {
-            let stands = self.register.member(node).is_some_and(|member| member.fenced.is_none());
-            let wait = self.register.wait_for(node).filter(|_| stands && !seen.silent);
-            wait.is_some_and(|wait| seen.at + wait <= self.heartbeats_known_until(node))
+        let is_overdue = |(node, peer): &(&Name, &Peer)| {
+            let has_term = self.register.member(node).is_some_and(|member| member.fenced.is_none());
+            has_term
+                && !peer.silent
+                && self
+                    .register
+                    .wait_for(node)
+                    .is_some_and(|wait| peer.at + wait <= self.heartbeats_known_until(node))
         };
         let overdue: Vec<Name> =
             self.peers.iter().filter(is_overdue).map(|(node, _)| node.clone()).collect();
         for node in overdue {
-            let Some(seen) = self.peers.get_mut(&node) else { continue };
-            seen.silent = true;
-            seen.proved = false;
-            let silent = self.now.since(seen.at).as_millis() as u64;
+            let Some(peer) = self.peers.get_mut(&node) else { continue };
+            peer.silent = true;
+            peer.proved = false;
+            let silent = self.now.since(peer.at).as_millis() as u64;
             effects.push(Effect::Fact(Fact::NodeDead { node, silent }));
             self.dirty = true;
         }
@@ -106,10 +110,10 @@ impl Cluster {
             return None;
         }
         let watched =
-            self.peers.iter().filter(|(node, seen)| !seen.silent && self.is_watched(node));
-        let moments = watched.filter_map(|(node, seen)| {
+            self.peers.iter().filter(|(node, peer)| !peer.silent && self.is_watched(node));
+        let moments = watched.filter_map(|(node, peer)| {
             self.register.member(node).filter(|member| member.fenced.is_none())?;
-            Some(seen.at + self.register.wait_for(node)?)
+            Some(peer.at + self.register.wait_for(node)?)
         });
         moments.min()
     }
@@ -118,34 +122,34 @@ impl Cluster {
     /// `wait` is long during a pause.
     pub(super) fn is_unresponsive(&self, node: &Name) -> bool {
         let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
-        self.peers.get(node).is_some_and(|seen| seen.at + beat * MAX_MISSED_HEARTBEATS <= self.now)
+        self.peers.get(node).is_some_and(|peer| peer.at + beat * MAX_MISSED_HEARTBEATS <= self.now)
     }
 
     /// Returns whether a node has missed a heartbeat, so that it may just have died.
     pub(super) fn is_overdue(&self, node: &Name) -> bool {
         let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
-        self.peers.get(node).is_none_or(|seen| seen.at + beat * 2 <= self.now)
+        self.peers.get(node).is_none_or(|peer| peer.at + beat * 2 <= self.now)
     }
 
     /// Returns what is known about whether a node is alive, as placement needs it.
     pub(super) fn presence(&self, node: &Name) -> Presence {
         let Some(member) = self.register.member(node) else { return Presence::Absent };
+        if *node == self.config.me {
+            let is_alive = self.active_term().is_some() && self.leaving.is_none();
+            return if is_alive { Presence::Alive } else { Presence::Absent };
+        }
         match (&member.fenced, self.peers.get(node)) {
-            _ if *node == self.config.me => match self.active_term() {
-                Some(_) if self.leaving.is_none() => Presence::Alive,
-                _ => Presence::Absent,
-            },
             (Some(by), _) if by == node => Presence::Absent,
             (Some(_), _) => Presence::Fenced,
-            (None, Some(seen)) if seen.silent => Presence::Silent,
-            (None, Some(seen)) if seen.proved => Presence::Alive,
+            (None, Some(peer)) if peer.silent => Presence::Silent,
+            (None, Some(peer)) if peer.proved => Presence::Alive,
             (None, _) => Presence::Doubtful,
         }
     }
 
     /// Returns a node's heartbeat status for display.
     pub(super) fn heartbeat_status(&self, node: &Name) -> HeartbeatStatus {
-        let at = self.peers.get(node).map_or(self.now, |seen| seen.at);
+        let at = self.peers.get(node).map_or(self.now, |peer| peer.at);
         match self.presence(node) {
             Presence::Alive | Presence::Doubtful => HeartbeatStatus::Fresh { at },
             Presence::Silent => HeartbeatStatus::Silent { at },

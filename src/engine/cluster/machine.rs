@@ -68,16 +68,22 @@ pub struct Cluster {
     /// The timing that was configured last. `config.timing` is the timing in effect, which follows
     /// it as soon as that is safe.
     pub(super) wanted_timing: Timing,
+
+    // Clocks
     pub(super) now: Time,
     /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never
     /// compared.
     pub(super) wall: u64,
+
+    // Membership and the watch
     pub(super) membership: Membership,
     pub(super) watch: WatchState,
     /// What the watch covers, or `None` if it covers everything.
     pub(super) scope: Option<Scope>,
     /// The groups that have an address on an interface without a link, each with that interface.
     pub(super) lost_links: Vec<(Name, Name)>,
+
+    // The copy of the store
     /// This node's copy of the cluster state.
     pub(super) register: Register,
     /// The highest revision seen so far, from the watch or from the result of a transaction.
@@ -91,6 +97,8 @@ pub struct Cluster {
     pub(super) lost_writes: Vec<(u64, Key)>,
     /// Until when another node may still have a lease that was granted before the store lost data.
     pub(super) others_active_until: Time,
+
+    // Other machines with this node's name
     /// The last term known to have belonged to this machine.
     pub(super) last_own_term: Term,
     /// When the epoch key or heartbeat key with this node's name was first read or last seen to
@@ -98,18 +106,26 @@ pub struct Cluster {
     pub(super) own_keys_changed_at: Time,
     /// Another machine is using this node's name, and this has been reported.
     pub(super) name_conflict: bool,
+
+    // Running without the store
     pub(super) pause: Option<ObservedPause>,
     pub(super) failsafe: Failsafe,
     pub(super) outage: Outage,
     pub(super) shutdown: Shutdown,
+
+    // Nodes and groups
     pub(super) peers: BTreeMap<Name, Peer>,
     /// The local state of each group, in the same order as `config.groups`.
     pub(super) local_groups: Vec<LocalGroup>,
+
+    // Fencing
     pub(super) fences: BTreeMap<Name, FenceAttempt>,
     /// When this node last cut the power of each node.
     pub(super) powered_off_at: BTreeMap<Name, Time>,
     /// The time to boot for each node that came back before its power was cut.
     pub(super) boot_grace: BTreeMap<Name, Duration>,
+
+    // Writes and requests in flight
     pub(super) decision_slot: SlotState,
     pub(super) status_slot: SlotState,
     pub(super) pending: Vec<PendingTransaction>,
@@ -122,6 +138,8 @@ pub struct Cluster {
     pub(super) last_id: u64,
     /// The `Leave` requests to answer, if this node is leaving the cluster.
     pub(super) leaving: Option<Vec<ReqId>>,
+
+    // The next evaluation
     /// Something has changed that decisions depend on.
     pub(super) dirty: bool,
     /// When decisions must be evaluated again even if nothing else changes.
@@ -291,12 +309,12 @@ impl Cluster {
             me: self.config.me.clone(),
             now: self.now,
             groups: self.config.groups.clone(),
-            term: self.active_term().map(|standing| (standing.term, standing.deadline)),
+            term: self.active_term().map(|active| (active.term, active.deadline)),
             absence: self.absence(),
             fences: self
                 .fences
                 .iter()
-                .map(|(node, fence)| (node.clone(), fence.for_people()))
+                .map(|(node, fence)| (node.clone(), fence.status()))
                 .collect(),
             pause: self.current_pause().map(|(_, until)| until),
             seen: self.nodes().map(|node| (node.clone(), self.heartbeat_status(node))).collect(),
@@ -306,14 +324,14 @@ impl Cluster {
     /// Returns the state that the next daemon needs to resume. `None` means that there is no term,
     /// so the next daemon joins again.
     pub fn saved(&self) -> Option<Saved> {
-        let standing = self.active_term()?;
+        let active = self.active_term()?;
         let held = self.config.groups.iter().zip(&self.local_groups);
         Some(Saved {
-            term: standing.term,
-            revision: standing.revision,
-            deadline: standing.deadline,
-            seen: standing.seen.max(standing.accepted),
-            groups: held.filter_map(|(group, part)| part.held(&group.name)).collect(),
+            term: active.term,
+            revision: active.revision,
+            deadline: active.deadline,
+            seen: active.seen.max(active.accepted),
+            groups: held.filter_map(|(group, local)| local.held(&group.name)).collect(),
         })
     }
 
@@ -330,9 +348,9 @@ impl Cluster {
         self.now = self.now.max(now);
         let mut groups = config.groups;
         for old in &self.config.groups {
-            let part = self.local_group(&old.name);
+            let local = self.local_group(&old.name);
             if !groups.iter().any(|g| g.name == old.name)
-                && part.is_some_and(|p| p.epoch().is_some())
+                && local.is_some_and(|p| p.epoch().is_some())
             {
                 groups.push(super::Group { nodes: Vec::new(), ..old.clone() });
             }

@@ -26,10 +26,11 @@ impl Cluster {
     pub(super) fn leave_bare_mount_point(&mut self, i: usize) -> Option<Handover> {
         let then = self.handover_for_mount(i);
         let local = &mut self.local_groups[i];
-        local.leaves_mount_at =
-            then.as_ref().map(|_| local.leaves_mount_at.unwrap_or(self.now + SETTLING_TIME));
-
-        let at = local.leaves_mount_at?;
+        if then.is_none() {
+            local.leaves_mount_at = None;
+            return None;
+        }
+        let at = *local.leaves_mount_at.get_or_insert(self.now + SETTLING_TIME);
         if at > self.now {
             self.wake_at(at);
             return None;
@@ -41,14 +42,16 @@ impl Cluster {
     fn handover_for_mount(&self, i: usize) -> Option<Handover> {
         let group = &self.config.groups[i].name;
         let own = Published::among(&self.config.versions);
-        let why = match [own.unmounted(group), own.hung(group)] {
-            [Some(point), _] => format!("{point} is not mounted"),
-            [None, directory] => format!("the file system of {} does not respond", directory?),
+        let why = match own.unmounted(group) {
+            Some(point) => format!("{point} is not mounted"),
+            None => format!("the file system of {} does not respond", own.hung(group)?),
         };
 
         let placement = self.placement();
-        let way_back = self.way_back(i, &placement).filter(|_| self.is_on_trial(i)).cloned();
-        let to = way_back.or_else(|| self.alternative_node(i, &placement))?;
+        let to = match self.way_back(i, &placement) {
+            Some(origin) if self.is_on_trial(i) => origin.clone(),
+            _ => self.alternative_node(i, &placement)?,
+        };
         let is_better = self.register.has_known_obstacle(group, &self.config.me)
             && self.register.lacks(group, &to) == Some("")
             && !self.changes_release(group, &to);

@@ -44,7 +44,7 @@ impl Cluster {
     /// [`Cluster::handle`].
     pub fn resume_stops(&mut self, stops: BTreeMap<Name, Epoch>) {
         for (group, epoch) in stops {
-            if self.local_group(&group).is_some_and(|local| local.here == GroupState::Absent) {
+            if self.local_group(&group).is_some_and(|local| local.state == GroupState::Absent) {
                 self.outage.stops.insert(group, epoch);
             }
         }
@@ -84,8 +84,8 @@ impl Cluster {
         }
 
         let now = self.now;
-        let Some(standing) = self.active_term_mut() else { return };
-        standing.next_beat = now;
+        let Some(active) = self.active_term_mut() else { return };
+        active.next_beat = now;
         self.outage.retained.insert(group.clone(), now);
         self.notify_standbys();
     }
@@ -113,9 +113,9 @@ impl Cluster {
 
     /// Starts a group again if it is retained, and returns whether it was.
     pub(super) fn start_retained_group(&mut self, group: &Name, effects: &mut Vec<Effect>) -> bool {
-        let Some(term) = self.active_term().map(|standing| standing.term) else { return false };
+        let Some(term) = self.active_term().map(|active| active.term) else { return false };
         let Some(i) = self.group_index(group) else { return false };
-        let GroupState::Released { epoch, .. } = self.local_groups[i].here else { return false };
+        let GroupState::Released { epoch, .. } = self.local_groups[i].state else { return false };
         if self.leaving.is_some() || self.outage.retained.remove(group).is_none() {
             return false;
         }
@@ -132,7 +132,7 @@ impl Cluster {
 
     /// Returns the phase of a group that runs or is retained on this node.
     pub(super) fn local_phase(&self, group: &Name) -> Option<Phase> {
-        match self.local_group(group)?.here {
+        match self.local_group(group)?.state {
             GroupState::Absent => None,
             GroupState::Starting { .. } => Some(Phase::Starting),
             GroupState::Active { .. } => Some(Phase::Active),
@@ -172,7 +172,7 @@ impl Cluster {
     pub fn is_cut_off(&self) -> bool {
         let hold = self.config.timing.hold;
         self.is_lease_promised()
-            || self.active_term().is_none_or(|standing| !standing.is_heard(self.now, hold))
+            || self.active_term().is_none_or(|active| !active.is_heard(self.now, hold))
     }
 
     /// Returns [`Cluster::view`] with what this node knows better than its copy of the cluster
@@ -184,17 +184,12 @@ impl Cluster {
 
         for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
             let name = &group.name;
-            let question = self.outage.questions.get(name).filter(|(question, until)| {
-                let is_owner_silent = self.is_overdue(&question.owner) && !question.hold.is_zero();
-                *until > self.now && (is_cut_off || is_owner_silent)
-            });
-
             if let Some((epoch, phase)) = local.epoch().zip(self.local_phase(name)) {
                 // The store still calls a retained group active, also when it is starting again.
                 if is_cut_off || phase != Phase::Active && self.has_standbys(name) {
                     view.correct(name, Some(&self.config.me), epoch, phase);
                 }
-            } else if let Some((question, _)) = question {
+            } else if let Some(question) = self.informative_question(name, is_cut_off) {
                 view.correct(
                     name,
                     Some(&question.owner),
@@ -202,9 +197,13 @@ impl Cluster {
                     question.phase.unwrap_or(Phase::Active),
                 );
                 view.mark_alive(&question.owner);
-            } else if let Some(epoch) = self.outage.stops.get(name).filter(|_| is_cut_off) {
+            } else if let Some(epoch) = self.outage.stops.get(name)
+                && is_cut_off
+            {
                 view.correct(name, None, *epoch, Phase::Stopped);
-            } else if let Some(epoch) = local.epoch().filter(|_| is_cut_off) {
+            } else if let Some(epoch) = local.epoch()
+                && is_cut_off
+            {
                 // The group is down, but its handover is not complete.
                 view.correct(name, Some(&self.config.me), epoch, Phase::Stopping);
             }
@@ -216,6 +215,19 @@ impl Cluster {
             }
         }
         view
+    }
+
+    /// Returns the owner's latest question, if it may say more than this node's copy of the store.
+    /// That is so while either of the two nodes cannot reach the store.
+    fn informative_question(&self, group: &Name, is_cut_off: bool) -> Option<&Message> {
+        let (question, valid_until) = self.outage.questions.get(group)?;
+        if *valid_until <= self.now {
+            return None;
+        }
+
+        // A `hold` of zero only tests the connection, so the owner still has the store.
+        let is_owner_silent = self.is_overdue(&question.owner) && !question.hold.is_zero();
+        if is_cut_off || is_owner_silent { Some(question) } else { None }
     }
 }
 
@@ -244,10 +256,10 @@ impl View {
     }
 
     fn mark_alive(&mut self, node: &Name) {
-        let sight = HeartbeatStatus::Fresh { at: self.now };
+        let status = HeartbeatStatus::Fresh { at: self.now };
         match self.seen.binary_search_by(|(name, _)| name.cmp(node)) {
-            Ok(at) => self.seen[at].1 = sight,
-            Err(at) => self.seen.insert(at, (node.clone(), sight)),
+            Ok(at) => self.seen[at].1 = status,
+            Err(at) => self.seen.insert(at, (node.clone(), status)),
         }
     }
 }

@@ -74,9 +74,9 @@ impl Cluster {
     /// acknowledged, and a copy of the cluster state that is no older than its term.
     pub(super) fn may_decide(&self) -> bool {
         self.watch.is_known()
-            && self.active_term().is_some_and(|standing| {
-                standing.armed && standing.revision <= self.register.revision
-            })
+            && self
+                .active_term()
+                .is_some_and(|active| active.armed && active.revision <= self.register.revision)
     }
 
     /// Sends one transaction with all ownership changes that are due, if there are any.
@@ -113,7 +113,7 @@ impl Cluster {
         }
 
         if !draft.writes.is_empty() {
-            let revision = self.active_term().map_or(0, |standing| standing.revision);
+            let revision = self.active_term().map_or(0, |active| active.revision);
             draft.require(Key::Epoch(self.config.me.clone()), revision);
             let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
             self.send_in_slot(
@@ -142,7 +142,10 @@ impl Cluster {
             self.forgive_cleanup(group, from.as_ref(), draft);
         }
 
-        let (to, why) = self.requested_stop(group).map_or((to, why), |stopped| (None, stopped));
+        let (to, why) = match self.requested_stop(group) {
+            Some(stopped) => (None, stopped),
+            None => (to, why),
+        };
         let why = self.stop_with_cleanup(i, why);
         if self.register.wish(group).is_some() {
             // The request is deleted below, so it must not have been replaced or withdrawn in the
@@ -195,14 +198,15 @@ impl Cluster {
             }
 
             let stops = self.requested_stop(&self.config.groups[i].name).is_some();
-            match &self.local_groups[i].here {
+            match &self.local_groups[i].state {
                 GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
                 GroupState::Released { .. } if self.is_contained(i) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
-                    let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
+                    let by_operator =
+                        matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
                     let goes_back = matches!(then.why, Why::Rollback(_))
                         && self.way_back(i, placement).is_some();
-                    if by_person || goes_back || then.stays || stops || !maintenance {
+                    if by_operator || goes_back || then.stays || stops || !maintenance {
                         self.reassign_released(i, *epoch, then, placement, draft);
                     }
                 }
@@ -241,12 +245,12 @@ impl Cluster {
     ) {
         let group = &self.config.groups[i];
         let me = &self.config.me;
-        if let Some(words) = &then.failed {
+        if let Some(reason) = &then.failed {
             if self.register.avoid(&group.name, me).is_none() {
-                let avoid = Avoid { why: words.clone(), since: self.wall };
+                let avoid = Avoid { why: reason.clone(), since: self.wall };
                 draft.put(Key::Avoid(group.name.clone(), me.clone()), Value::Avoid(avoid));
             }
-            placement.shunned.push((group.name.clone(), me.clone(), words.clone()));
+            placement.pending_avoids.push((group.name.clone(), me.clone(), reason.clone()));
         }
 
         if let Why::Stopped(_) = then.why {
@@ -264,13 +268,14 @@ impl Cluster {
             return self.assign(i, Some(me), then.why.clone(), placement, draft);
         }
 
-        let way_back = self.way_back(i, placement).filter(|_| matches!(then.why, Why::Rollback(_)));
-        if way_back.is_some() {
-            return self.assign(i, way_back, then.why.clone(), placement, draft);
+        if let Some(origin) = self.way_back(i, placement)
+            && matches!(then.why, Why::Rollback(_))
+        {
+            return self.assign(i, Some(origin), then.why.clone(), placement, draft);
         }
 
         let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
-        let except = Some(me).filter(|me| then.to.as_ref() != Some(*me));
+        let except = if then.to.as_ref() == Some(me) { None } else { Some(me) };
         let is_planned = then.why.is_planned();
         let elsewhere = PlacementOptions {
             prefer: then.to.as_ref().or(requested),
@@ -352,7 +357,7 @@ impl Cluster {
         draft: &mut TransactionDraft,
         wake: &mut Vec<Time>,
     ) -> Option<Name> {
-        for (node, seen) in self.peers.iter().filter(|(_, seen)| seen.silent) {
+        for (node, peer) in self.peers.iter().filter(|(_, peer)| peer.silent) {
             let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none())
             else {
                 continue;
@@ -363,7 +368,7 @@ impl Cluster {
 
             let wait = self.register.wait_for(node).unwrap_or(member.timing.wait);
             let Some(allowed) = self.takeover_time(node) else { continue };
-            let moment = allowed.max(seen.at + wait).max(self.time_to_rejoin(node, seen.at))
+            let moment = allowed.max(peer.at + wait).max(self.time_to_rejoin(node, peer.at))
                 + STAGGER * self.takeover_rank(node);
             if moment > self.now {
                 wake.push(moment);
@@ -381,7 +386,7 @@ impl Cluster {
             };
             draft.put(Key::Epoch(node.clone()), Value::Epoch(ended));
 
-            let silent = self.now.since(seen.at).as_millis() as u64;
+            let silent = self.now.since(peer.at).as_millis() as u64;
             for i in 0..self.local_groups.len() {
                 let group = &self.config.groups[i];
                 let owner =
@@ -415,10 +420,10 @@ impl Cluster {
         let is_outdated =
             groups.any(|(group, _)| self.register.is_outdated(group, &self.config.me));
 
-        let term = self.active_term().filter(|standing| last_seen <= standing.since);
-        let patience =
+        let term = self.active_term().filter(|active| last_seen <= active.since);
+        let timeout =
             if is_outdated { self.config.timing.wait * 2 } else { self.config.timing.wait / 2 };
-        term.map_or(last_seen, |standing| standing.since + patience)
+        term.map_or(last_seen, |active| active.since + timeout)
     }
 
     fn owns_anything(&self, node: &Name) -> bool {
@@ -449,9 +454,11 @@ impl Cluster {
     /// Records since when each group has been unowned, on this node's clock.
     fn track_unowned_groups(&mut self) {
         for i in 0..self.local_groups.len() {
-            let free = self.unowned(i).is_some();
-            let since = self.local_groups[i].free.filter(|_| free).or(free.then_some(self.now));
-            self.local_groups[i].free = since;
+            if self.unowned(i).is_some() {
+                self.local_groups[i].unowned_since.get_or_insert(self.now);
+            } else {
+                self.local_groups[i].unowned_since = None;
+            }
         }
     }
 
@@ -476,7 +483,7 @@ impl Cluster {
 
     /// Milliseconds since a node was last seen.
     pub(super) fn silence_millis(&self, node: &Name) -> u64 {
-        self.peers.get(node).map_or(0, |seen| self.now.since(seen.at).as_millis() as u64)
+        self.peers.get(node).map_or(0, |peer| self.now.since(peer.at).as_millis() as u64)
     }
 
     /// Assigns each unowned group to the best node.
@@ -486,22 +493,21 @@ impl Cluster {
         draft: &mut TransactionDraft,
         wake: &mut Vec<Time>,
     ) {
-        let Some(standing) = self.active_term() else { return };
-        let watched = standing.since + self.config.timing.wait;
+        let Some(active) = self.active_term() else { return };
+        let watched = active.since + self.config.timing.wait;
 
         for i in 0..self.local_groups.len() {
             let group = &self.config.groups[i];
             if draft.is_full() {
                 return;
             }
-            let (Some(free), Some(since)) = (self.unowned(i), self.local_groups[i].free) else {
-                continue;
-            };
+            let Some(unowned) = self.unowned(i) else { continue };
+            let Some(since) = self.local_groups[i].unowned_since else { continue };
             if !self.may_claim(&group.name, wake) {
                 continue;
             }
 
-            let (why, since) = match free {
+            let (why, since) = match unowned {
                 Unowned::NoOwner => (Why::First, since),
                 Unowned::OwnerGone { node, why } => match (why, group.fencing) {
                     (Why::Dead { silent, .. }, Fencing::BestEffort | Fencing::Required) => {
@@ -519,8 +525,8 @@ impl Cluster {
                 },
             };
 
-            let never = self.register.owner(&group.name).is_none();
-            let patient = self.now < watched && never;
+            let is_first_start = self.register.owner(&group.name).is_none();
+            let patient = self.now < watched && is_first_start;
             match placement
                 .place(group, PlacementOptions { patient, ..PlacementOptions::default() })
             {
@@ -535,7 +541,9 @@ impl Cluster {
                 // Either the awaited node sends a heartbeat, which triggers a new decision, or the
                 // wait for it times out.
                 PlacementResult::WaitsFor(_) => {
-                    wake.extend((watched > self.now).then_some(watched))
+                    if watched > self.now {
+                        wake.push(watched);
+                    }
                 }
                 PlacementResult::NoEligibleNode(reasons) => {
                     let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
@@ -568,8 +576,8 @@ impl Cluster {
 
     /// Deletes the expired records of groups that gave up on this node.
     fn delete_expired_avoids(&self, draft: &mut TransactionDraft, wake: &mut Vec<Time>) {
-        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
-            let Some(at) = part.forgive else { continue };
+        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
+            let Some(at) = local.clear_failure_at else { continue };
             let key = Key::Avoid(group.name.clone(), self.config.me.clone());
             if at > self.now {
                 wake.push(at);
@@ -582,9 +590,9 @@ impl Cluster {
 
     /// Deletes move requests that cannot be carried out.
     fn delete_dropped_moves(&self, draft: &mut TransactionDraft) {
-        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
+        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
             let key = Key::Move(group.name.clone());
-            if let Some(revision) = part.forget
+            if let Some(revision) = local.move_to_delete
                 && self.register.revision_of(&key) == revision
                 && !draft.is_full()
             {
@@ -600,8 +608,12 @@ impl Cluster {
             let group = &self.config.groups[i];
             let noted = self.register.avoid(&group.name, &self.config.me).is_some();
             let at = self.now + group.failure_timeout;
-            let part = &mut self.local_groups[i];
-            part.forgive = noted.then(|| part.forgive.unwrap_or(at));
+            let local = &mut self.local_groups[i];
+            if noted {
+                local.clear_failure_at.get_or_insert(at);
+            } else {
+                local.clear_failure_at = None;
+            }
         }
     }
 }

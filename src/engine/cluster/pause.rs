@@ -103,16 +103,16 @@ impl Cluster {
             self.extend_pause(until, effects);
         }
 
-        let (Some(standing), Some(known)) =
+        let (Some(active), Some(known)) =
             (self.active_term(), self.register.member(&self.config.me))
         else {
             return;
         };
         let usual = self.timing_to_publish();
-        let timing = match standing.lease_mode {
+        let timing = match active.lease_mode {
             _ if keeps_timing && !self.wants_long_lease() => known.timing,
             LeaseMode::Normal => paused.map_or(usual, |(lasts, _)| usual.lasting(lasts)),
-            LeaseMode::Shortened { number } if standing.answered >= number => usual,
+            LeaseMode::Shortened { number } if active.answered >= number => usual,
             // Another pause has begun, which may be a longer one.
             LeaseMode::Extended { .. } => paused
                 .map(|(lasts, _)| usual.lasting(lasts))
@@ -122,25 +122,25 @@ impl Cluster {
         };
 
         let Member { versions, groups, apart, lost_links, .. } =
-            self.own_member_record(standing.term, None);
+            self.own_member_record(active.term, None);
         let groups = if leaves { Vec::new() } else { groups };
         let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
 
         // Writing the same value again changes the key's revision, which voids any earlier write
         // that is still in flight.
         let must_write = self.wants_longer_hold()
-            && !standing.may_lengthen
-            && standing.lease_mode == LeaseMode::Normal;
+            && !active.may_lengthen
+            && active.lease_mode == LeaseMode::Normal;
         if (member == *known && !must_write && !self.are_lists_changing())
-            || self.register.revision_of(&self.own_epoch_key()) != standing.revision
+            || self.register.revision_of(&self.own_epoch_key()) != active.revision
         {
             return;
         }
-        if let Some(at) = standing.rewriting_since.map(|at| at + hold).filter(|at| *at > self.now) {
+        if let Some(at) = active.rewriting_since.map(|at| at + hold).filter(|at| *at > self.now) {
             return self.wake_at(at);
         }
 
-        let revision = standing.revision;
+        let revision = active.revision;
         if !self.begin_announcement(&member) {
             return;
         }
@@ -153,9 +153,9 @@ impl Cluster {
         self.expect_result(id, Purpose::Announce);
 
         let now = self.now;
-        if let Some(standing) = self.active_term_mut() {
-            standing.rewriting_since = Some(now);
-            standing.may_lengthen = false;
+        if let Some(active) = self.active_term_mut() {
+            active.rewriting_since = Some(now);
+            active.may_lengthen = false;
         }
         self.wake_at(now + hold);
     }
@@ -168,16 +168,15 @@ impl Cluster {
             return;
         };
         let revision = self.register.revision_of(&self.own_epoch_key());
-        let Some(standing) =
-            self.active_term_mut().filter(|standing| standing.revision == revision)
+        let Some(active) = self.active_term_mut().filter(|active| active.revision == revision)
         else {
             return;
         };
-        let LeaseMode::Extended { hold, until } = &mut standing.lease_mode else { return };
+        let LeaseMode::Extended { hold, until } = &mut active.lease_mode else { return };
         *until = end.max(*until);
         if *hold < known {
             *hold = known;
-            effects.push(Effect::Lengthen { term: standing.term, hold: known });
+            effects.push(Effect::Lengthen { term: active.term, hold: known });
         }
     }
 
@@ -200,16 +199,16 @@ impl Cluster {
         // During a shutdown, the store may be gone before the next heartbeat is due.
         let urgent_beat = self.wants_long_lease().then_some(self.now);
 
-        let Some(standing) = self.active_term_mut() else { return };
-        standing.revision = revision;
-        standing.rewriting_since = None;
-        standing.may_lengthen = may_lengthen;
-        standing.next_beat = urgent_beat.unwrap_or(standing.next_beat);
+        let Some(active) = self.active_term_mut() else { return };
+        active.revision = revision;
+        active.rewriting_since = None;
+        active.may_lengthen = may_lengthen;
+        active.next_beat = urgent_beat.unwrap_or(active.next_beat);
 
         let longer = timing.hold > usual;
-        standing.lease_mode = match (&standing.lease_mode, until) {
+        active.lease_mode = match (&active.lease_mode, until) {
             (LeaseMode::Normal, Some(until)) if longer => {
-                effects.push(Effect::Lengthen { term: standing.term, hold: timing.hold });
+                effects.push(Effect::Lengthen { term: active.term, hold: timing.hold });
                 LeaseMode::Extended { hold: timing.hold, until }
             }
             // The pause ended before it was announced.
@@ -230,10 +229,10 @@ impl Cluster {
     pub(super) fn shorten_lease(&mut self, effects: &mut Vec<Effect>) {
         let usual = self.config.timing.hold;
         let promised = self.lease_from_promises().unwrap_or_default();
-        let Some(standing) = self.active_term_mut() else { return };
-        standing.lease_mode = LeaseMode::Shortened { number: standing.number + 1 };
-        standing.deadline = standing.deadline.min(promised.max(standing.confirmed + usual));
-        let term = standing.term;
+        let Some(active) = self.active_term_mut() else { return };
+        active.lease_mode = LeaseMode::Shortened { number: active.number + 1 };
+        active.deadline = active.deadline.min(promised.max(active.confirmed + usual));
+        let term = active.term;
         self.send_deadline_to_keeper(effects);
         effects.push(Effect::Lengthen { term, hold: usual });
     }
@@ -242,7 +241,7 @@ impl Cluster {
     /// `under` of the epoch key.
     pub(super) fn lease_duration(&self, sent: Time, under: u64) -> Duration {
         let usual = self.config.timing.hold;
-        match self.active_term().map(|standing| (&standing.lease_mode, standing.revision)) {
+        match self.active_term().map(|active| (&active.lease_mode, active.revision)) {
             Some((LeaseMode::Extended { hold, until }, revision)) if revision == under => {
                 until.since(sent).min(*hold).max(usual)
             }
@@ -254,10 +253,10 @@ impl Cluster {
     /// this node rewrote its own epoch key.
     pub(super) fn may_have_rewritten_epoch_key(&self, under: u64) -> bool {
         let hold = self.config.timing.hold;
-        self.active_term().is_some_and(|standing| {
-            standing.revision != under
-                || standing.resumed.is_some()
-                || standing.rewriting_since.is_some_and(|at| self.now < at + hold)
+        self.active_term().is_some_and(|active| {
+            active.revision != under
+                || active.resumed.is_some()
+                || active.rewriting_since.is_some_and(|at| self.now < at + hold)
         })
     }
 }

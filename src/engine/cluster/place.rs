@@ -94,7 +94,7 @@ pub(super) struct Placement<'a> {
     /// The assignments made in the current decision.
     pub given: BTreeMap<Name, Option<Name>>,
     /// Failures that are not in the cluster state yet, as group, node and reason.
-    pub shunned: Vec<(Name, Name, String)>,
+    pub pending_avoids: Vec<(Name, Name, String)>,
 }
 
 /// Additional constraints for one placement.
@@ -137,7 +137,14 @@ impl<'a> Placement<'a> {
             _ => None,
         });
         let apart = announced.flatten().chain(pairs_apart(groups)).collect();
-        Placement { register, groups, presence, apart, given: BTreeMap::new(), shunned: Vec::new() }
+        Placement {
+            register,
+            groups,
+            presence,
+            apart,
+            given: BTreeMap::new(),
+            pending_avoids: Vec::new(),
+        }
     }
 
     pub fn presence(&self, node: &Name) -> Presence {
@@ -191,9 +198,9 @@ impl<'a> Placement<'a> {
             found.push(Obstacle::Drained(order.clone()));
         }
 
-        let shunned = self.shunned.iter().find(|(g, n, _)| *g == group.name && n == node);
+        let pending = self.pending_avoids.iter().find(|(g, n, _)| *g == group.name && n == node);
         let noted = self.register.avoid(&group.name, node).map(|avoid| &avoid.why);
-        if let Some(why) = shunned.map(|(_, _, why)| why).or(noted) {
+        if let Some(why) = pending.map(|(_, _, why)| why).or(noted) {
             found.push(Obstacle::Avoided(why.clone()));
         }
 
@@ -247,11 +254,13 @@ impl<'a> Placement<'a> {
                 continue;
             }
 
-            let held = match wanted.is_planned {
-                true => self.disk_held_by_standby(group),
+            let held = if wanted.is_planned {
+                self.disk_held_by_standby(group)
+            } else if wanted.patient && self.register.member(node).is_none() {
                 // A node that has yet to join may turn out to have a disk of its own.
-                false if wanted.patient && self.register.member(node).is_none() => None,
-                false => self.disk_obstacle(group, node),
+                None
+            } else {
+                self.disk_obstacle(group, node)
             };
             if let Some(clause) = held {
                 reasons.push(format!("{node}: {clause}"));

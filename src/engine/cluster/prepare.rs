@@ -57,7 +57,7 @@ impl Cluster {
     pub fn preparing_for(&self, group: &Name) -> Option<&Why> {
         let local = self
             .local_group(group)
-            .filter(|local| matches!(local.here, GroupState::Active { .. }))?;
+            .filter(|local| matches!(local.state, GroupState::Active { .. }))?;
         let last =
             local.preparation.as_ref().filter(|last| last.state == PreparationState::Running)?;
         last.is_wanted.then_some(&last.why)
@@ -82,7 +82,7 @@ impl Cluster {
     ) -> bool {
         let can_wait = then.why.is_planned();
         // A group that is not up has no data to preserve, and may never come up.
-        let is_up = matches!(self.local_groups[i].here, GroupState::Active { .. });
+        let is_up = matches!(self.local_groups[i].state, GroupState::Active { .. });
         let can_be_busy = self.local_groups[i].can_be_busy;
         let is_planned_stop = matches!(then.why, Why::Stopped(_)) && self.leaving.is_none();
         let prepares = if can_wait {
@@ -152,10 +152,10 @@ impl Cluster {
         };
         let Some(last) = self.local_groups[i].preparation.as_mut().filter(running) else { return };
 
-        let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_) | Why::Stopped(_));
+        let by_operator = matches!(last.why, Why::Moved(_) | Why::Drained(_) | Why::Stopped(_));
         last.state = match &result {
             Ok(()) => PreparationState::Done(now),
-            Err(_) => PreparationState::Failed((!by_person).then(|| now + RETRY_DELAY)),
+            Err(_) => PreparationState::Failed((!by_operator).then(|| now + RETRY_DELAY)),
         };
 
         // A stop runs no command, so it fails here only if an operator has cancelled its wait.
@@ -164,11 +164,11 @@ impl Cluster {
         let request_revision =
             (is_cancelled_stop || matches!(last.why, Why::Moved(_))).then_some(last.revision);
         self.dirty = true;
-        if let Err(words) = result {
-            effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: words }));
+        if let Err(reason) = result {
+            effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: reason }));
             // A move request that was made in the meantime is a new request, and is kept.
             if request_revision == Some(self.register.revision_of(&Key::Move(group.clone()))) {
-                self.local_groups[i].forget = request_revision;
+                self.local_groups[i].move_to_delete = request_revision;
             }
         }
     }

@@ -161,7 +161,7 @@ impl Cluster {
             let group = self.config.groups[i].name.clone();
             if compare(&group, &self.config.versions, &versions) != Comparison::Same {
                 self.handle_service_restart(&group);
-                if let Some(at) = &mut self.local_groups[i].forgive {
+                if let Some(at) = &mut self.local_groups[i].clear_failure_at {
                     *at = self.now;
                 }
             }

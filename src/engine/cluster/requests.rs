@@ -49,7 +49,7 @@ impl Cluster {
             Request::Remove { node } => Some(node.clone()),
             _ => None,
         };
-        let rest =
+        let unfinished_removal =
             removed.filter(|node| self.keys_to_remove(node).len() > MAX_KEYS_PER_TRANSACTION);
 
         let transaction = if self.watch.is_known() {
@@ -62,7 +62,9 @@ impl Cluster {
                 effects.push(Effect::Reply { id, result: Ok(()) })
             }
             Ok(transaction) => {
-                self.removing.extend(rest.map(|node| (id, node)));
+                if let Some(node) = unfinished_removal {
+                    self.removing.push((id, node));
+                }
                 let number = self.commit(transaction, false, effects);
                 self.expect_result(number, Purpose::Request(id));
             }
@@ -172,11 +174,11 @@ impl Cluster {
         transaction.conditions.push(Condition::At(key.clone(), epoch.0));
 
         let node = self.required_node(i)?;
-        let term = node.clone().map(Key::Epoch);
-        transaction
-            .conditions
-            .extend(term.map(|key| Condition::At(key.clone(), self.register.revision_of(&key))));
-
+        if let Some(node) = &node {
+            let epoch_key = Key::Epoch(node.clone());
+            let revision = self.register.revision_of(&epoch_key);
+            transaction.conditions.push(Condition::At(epoch_key, revision));
+        }
         let free = Owner {
             node,
             from: owner.from.clone(),
@@ -365,7 +367,7 @@ impl Cluster {
     fn require_node(&self, node: &Name) -> Result<(), String> {
         let known = self.register.member(node).is_some()
             || self.config.groups.iter().any(|group| group.nodes.contains(node));
-        known.then_some(()).ok_or_else(|| format!("there is no node named {node}"))
+        if known { Ok(()) } else { Err(format!("there is no node named {node}")) }
     }
 
     fn avoid_keys(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {

@@ -24,9 +24,9 @@ impl Cluster {
 
     pub(super) fn set_wanted_timing(&mut self, timing: Timing) {
         if std::mem::replace(&mut self.wanted_timing, timing) != timing
-            && let Some(standing) = self.active_term_mut()
+            && let Some(active) = self.active_term_mut()
         {
-            standing.may_lengthen = false;
+            active.may_lengthen = false;
         }
     }
 
@@ -51,25 +51,25 @@ impl Cluster {
             return;
         }
 
-        let Some(standing) = self.active_term_mut() else { return };
-        if standing.lease_mode != LeaseMode::Normal || standing.revision != under {
+        let Some(active) = self.active_term_mut() else { return };
+        if active.lease_mode != LeaseMode::Normal || active.revision != under {
             return;
         }
 
         if new.hold > old.hold {
-            if !std::mem::take(&mut standing.may_lengthen) {
+            if !std::mem::take(&mut active.may_lengthen) {
                 return;
             }
-            effects.push(Effect::Lengthen { term: standing.term, hold: new.hold });
+            effects.push(Effect::Lengthen { term: active.term, hold: new.hold });
             self.config.timing = new;
         } else {
             // The new deadline counts from this heartbeat, so a slow confirmation would leave too
             // little time for the next one.
-            if now >= sent + new.hold / 2 || standing.unanswered.is_some() {
+            if now >= sent + new.hold / 2 || active.unanswered.is_some() {
                 return;
             }
-            standing.confirmed = standing.confirmed.max(sent);
-            standing.next_beat = standing.next_beat.min(sent + new.beat);
+            active.confirmed = active.confirmed.max(sent);
+            active.next_beat = active.next_beat.min(sent + new.beat);
             self.config.timing = new;
             self.shorten_lease(effects);
         }

@@ -99,10 +99,10 @@ impl Cluster {
 
     /// Returns the time up to which this node has learned of a node's heartbeats.
     pub(super) fn heartbeats_known_until(&self, node: &Name) -> Time {
-        self.scope
-            .as_ref()
-            .filter(|_| !self.is_watched(node))
-            .map_or(self.now, |scope| scope.known_until)
+        match &self.scope {
+            Some(scope) if !self.is_watched(node) => scope.known_until,
+            _ => self.now,
+        }
     }
 
     /// Returns the latest revision that shows the watch to be working.
@@ -163,7 +163,9 @@ impl Cluster {
             let [beat, epoch] =
                 [Key::Beat, Key::Epoch].map(|key| self.register.revision_of(&key(node.clone())));
             let next = scope.arrivals.partition_point(|(revision, _)| *revision < beat.max(epoch));
-            if let Some((_, at)) = scope.arrivals.get(next).filter(|_| beat.max(epoch) > before) {
+            if let Some((_, at)) = scope.arrivals.get(next)
+                && beat.max(epoch) > before
+            {
                 seen.at = *at;
             }
         }

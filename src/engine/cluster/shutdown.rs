@@ -73,7 +73,7 @@ impl Cluster {
     /// embedder keeps it across a reboot, so that this node need not wait for its own lease.
     #[doc(hidden)]
     pub fn ended_term(&self) -> Option<(Term, u64)> {
-        self.shutdown.ended.filter(|_| self.active_term().is_none())
+        if self.active_term().is_none() { self.shutdown.ended } else { None }
     }
 
     /// Continues with the [`Cluster::ended_term`] of an earlier daemon.
@@ -93,7 +93,10 @@ impl Cluster {
         let was_withdrawing = self.shutdown.withdrawal.take().is_some();
         let had_long_lease = self.shutdown.long_lease.take().is_some() || was_withdrawing;
 
-        self.shutdown.ended = member.filter(|_| had_long_lease).map(|member| (term, member.since));
+        self.shutdown.ended = match member {
+            Some(member) if had_long_lease => Some((term, member.since)),
+            _ => None,
+        };
         self.shutdown.stops_because = None;
     }
 
@@ -118,9 +121,9 @@ impl Cluster {
 
     /// Ends the term when the store has the usual timing again, or at the `deadline`.
     fn finish_withdrawal(&mut self, why: String, deadline: Time, effects: &mut Vec<Effect>) {
-        let Some(standing) = self.active_term() else { return };
+        let Some(active) = self.active_term() else { return };
         let is_withdrawn =
-            standing.lease_mode == LeaseMode::Normal && standing.rewriting_since.is_none();
+            active.lease_mode == LeaseMode::Normal && active.rewriting_since.is_none();
 
         if is_withdrawn || deadline <= self.now {
             self.end_term(why, effects);
@@ -135,8 +138,11 @@ impl Cluster {
 
     /// Returns the length and the end of the longer lease that a pause or a shutdown calls for.
     pub(super) fn longer_lease(&self) -> Option<(Duration, Time)> {
+        if !self.config.lasting {
+            return None;
+        }
         let own = self.shutdown.long_lease.filter(|(_, until)| *until > self.now);
-        let all = own.into_iter().chain(self.current_pause()).filter(|_| self.config.lasting);
+        let all = own.into_iter().chain(self.current_pause());
 
         all.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
     }
@@ -164,10 +170,10 @@ impl Cluster {
         }
 
         let hold = self.config.timing.hold;
-        let Some(standing) = self.active_term() else { return };
-        let is_heard = standing.is_heard(self.now, hold);
-        let is_extended = matches!(standing.lease_mode, LeaseMode::Extended { .. });
-        let usual_deadline = standing.confirmed + hold;
+        let Some(active) = self.active_term() else { return };
+        let is_heard = active.is_heard(self.now, hold);
+        let is_extended = matches!(active.lease_mode, LeaseMode::Extended { .. });
+        let usual_deadline = active.confirmed + hold;
         let is_store_lost = usual_deadline <= self.now;
 
         self.choose_lease(is_heard);
@@ -190,11 +196,10 @@ impl Cluster {
         }
 
         // If the store returns during the stop, the groups of a node that stays start here again.
-        let then = match is_leaving {
-            true => Handover::because(Why::Left),
-            false => {
-                Handover { to: Some(self.config.me.clone()), ..Handover::because(Why::Rejoined) }
-            }
+        let then = if is_leaving {
+            Handover::because(Why::Left)
+        } else {
+            Handover { to: Some(self.config.me.clone()), ..Handover::because(Why::Rejoined) }
         };
         self.release_retained_groups(self.now);
         for i in 0..self.local_groups.len() {
@@ -213,7 +218,7 @@ impl Cluster {
         let groups = self.config.groups.iter().zip(&self.local_groups);
         groups
             .filter(|(_, local)| {
-                !matches!(local.here, GroupState::Absent | GroupState::Released { .. })
+                !matches!(local.state, GroupState::Absent | GroupState::Released { .. })
             })
             .map(|(group, _)| group)
     }
@@ -298,10 +303,14 @@ impl Cluster {
             return Some(self.time_to_stop(&group.name));
         }
 
-        self.active_term().filter(|standing| standing.is_heard(self.now, hold))?;
+        if !self.active_term()?.is_heard(self.now, hold) {
+            return None;
+        }
         let owner = self.register.owner(&group.name)?.1.node.as_ref()?;
-        let member =
-            self.register.member(owner).filter(|_| self.presence(owner) == Presence::Alive)?;
+        let member = self.register.member(owner)?;
+        if self.presence(owner) != Presence::Alive {
+            return None;
+        }
         if is_departing(owner, member) {
             return (!self.is_unresponsive(owner)).then(|| self.time_to_stop(&group.name));
         }

@@ -127,14 +127,15 @@ impl Cluster {
     }
 
     fn note_runs(&self, i: usize, history: &mut MountHistory) {
-        let (group, me) = (&self.config.groups[i], &self.config.me);
+        let group = &self.config.groups[i];
+        let me = &self.config.me;
         let latest = self.register.state(&group.name).map(|state| state.epoch).unwrap_or_default();
         let assignment = self.register.owner(&group.name).filter(|(epoch, _)| *epoch == latest);
         let runner = assignment.and_then(|(_, owner)| owner.node.as_ref());
 
         let mut last_run = history.last_run.unwrap_or(latest);
-        let seen = self.local_groups[i].seen;
-        let own_run = if runner == Some(me) { latest.max(seen) } else { seen };
+        let last_epoch = self.local_groups[i].last_epoch;
+        let own_run = if runner == Some(me) { latest.max(last_epoch) } else { last_epoch };
         if own_run > last_run {
             last_run = own_run;
             history.beside.clear();
@@ -169,7 +170,8 @@ impl Cluster {
     /// An earlier result stays while a UUID is unknown, because an encrypted disk is closed when
     /// its group stops.
     fn compare_disks(&self, i: usize, point: &str, history: &mut MountHistory) {
-        let (group, own) = (&self.config.groups[i].name, Published::among(&self.config.versions));
+        let group = &self.config.groups[i].name;
+        let own = Published::among(&self.config.versions);
 
         for (node, is_same_disk) in &mut history.beside {
             let other = Published::of(&self.register, node);

@@ -24,7 +24,7 @@ impl Cluster {
         if draft.writes.is_empty() {
             return;
         }
-        let revision = self.active_term().map_or(0, |standing| standing.revision);
+        let revision = self.active_term().map_or(0, |active| active.revision);
         draft.require(Key::Epoch(self.config.me.clone()), revision);
         let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
         self.send_in_slot(
@@ -48,10 +48,13 @@ impl Cluster {
             draft.put(Key::State(group.clone()), Value::State(state));
         }
         // A transaction may write each key only once.
-        let Some(node) = self.local_groups[i].ask.take_if(|_| !answers) else { return };
-        if let GroupState::Active { epoch, .. } = self.local_groups[i].here {
+        if answers {
+            return;
+        }
+        let Some(node) = self.local_groups[i].failback.probe_node.take() else { return };
+        if let GroupState::Active { epoch, .. } = self.local_groups[i].state {
             let Epoch(revision) = epoch;
-            self.local_groups[i].asked = Some(self.now);
+            self.local_groups[i].failback.probe_requested_at = Some(self.now);
             draft.require(Key::Owner(group.clone()), revision);
             draft.put(Key::Probe(group), Value::Probe(Probe { node, epoch, result: None }));
         }

@@ -138,14 +138,14 @@ impl ActiveTerm {
 impl Cluster {
     pub(super) fn active_term(&self) -> Option<&ActiveTerm> {
         match &self.membership {
-            Membership::Member(standing) => Some(standing),
+            Membership::Member(active) => Some(active),
             _ => None,
         }
     }
 
     pub(super) fn active_term_mut(&mut self) -> Option<&mut ActiveTerm> {
         match &mut self.membership {
-            Membership::Member(standing) => Some(standing),
+            Membership::Member(active) => Some(active),
             _ => None,
         }
     }
@@ -159,7 +159,7 @@ impl Cluster {
         }
         let hold = self.config.timing.hold;
         let sent = Time(saved.deadline.0.saturating_sub(hold.as_millis() as u64)).min(self.now);
-        let standing =
+        let active =
             ActiveTerm::new(saved.term, saved.revision, saved.seen, self.now, sent, &self.config);
         // A deadline more than `hold` ahead means that the previous daemon was in a pause.
         let until = saved.deadline;
@@ -174,7 +174,7 @@ impl Cluster {
             deadline: until,
             lease_mode,
             resumed: Some(self.now),
-            ..standing
+            ..active
         });
     }
 
@@ -195,18 +195,16 @@ impl Cluster {
         }
 
         match &mut self.membership {
-            Membership::Member(standing) => {
-                standing.resumed = standing.resumed.filter(|at| now < *at + timing.hold);
-                if standing.deadline <= now {
+            Membership::Member(active) => {
+                active.resumed = active.resumed.filter(|at| now < *at + timing.hold);
+                if active.deadline <= now {
                     self.end_term(self.expiry_reason(), effects);
-                } else if standing
-                    .unanswered
-                    .is_some_and(|since| since + timing.hold * 2 / 3 <= now)
+                } else if active.unanswered.is_some_and(|since| since + timing.hold * 2 / 3 <= now)
                 {
                     self.end_term_without_keeper(effects);
-                } else if !standing.away && !standing.is_heard(now, timing.hold) {
-                    standing.away = true;
-                    let left = standing.deadline.since(now).as_millis() as u64;
+                } else if !active.away && !active.is_heard(now, timing.hold) {
+                    active.away = true;
+                    let left = active.deadline.since(now).as_millis() as u64;
                     effects.push(Effect::Fact(Fact::StoreAway { left }));
                 }
             }
@@ -226,17 +224,16 @@ impl Cluster {
                 .is_known()
                 .then(|| self.name_in_use_until().map_or(*again, |until| until.max(*again))),
             Membership::Joining { sent, .. } => Some(*sent + timing.hold),
-            Membership::Member(standing) => {
-                let guarded = standing
-                    .keeper_is_responsive(self.now, timing.hold)
-                    .then_some(standing.next_beat);
-                let unanswered = standing.unanswered.map(|since| since + timing.hold * 2 / 3);
-                let away = (!standing.away).then_some(standing.confirmed + timing.hold / 2);
-                let pause = match standing.lease_mode {
+            Membership::Member(active) => {
+                let guarded =
+                    active.keeper_is_responsive(self.now, timing.hold).then_some(active.next_beat);
+                let unanswered = active.unanswered.map(|since| since + timing.hold * 2 / 3);
+                let away = (!active.away).then_some(active.confirmed + timing.hold / 2);
+                let pause = match active.lease_mode {
                     LeaseMode::Extended { until, .. } => Some(until),
                     _ => None,
                 };
-                [guarded, unanswered, away, pause, Some(standing.deadline)]
+                [guarded, unanswered, away, pause, Some(active.deadline)]
                     .into_iter()
                     .flatten()
                     .min()
@@ -305,13 +302,13 @@ impl Cluster {
         if own != id {
             return;
         }
-        let standing = ActiveTerm::new(term, revision, revision, self.now, sent, &self.config);
-        if standing.deadline <= self.now {
+        let active = ActiveTerm::new(term, revision, revision, self.now, sent, &self.config);
+        if active.deadline <= self.now {
             // The lease has already expired, but nothing has started yet that would have to be
             // killed.
             return self.retry_join(effects);
         }
-        self.membership = Membership::Member(standing);
+        self.membership = Membership::Member(active);
         self.last_own_term = term;
         effects.push(Effect::Begin { term });
         self.send_deadline_to_keeper(effects);
@@ -329,10 +326,11 @@ impl Cluster {
     /// Returns until when another machine may still have a lease under this node's name.
     pub(super) fn name_in_use_until(&self) -> Option<Time> {
         let me = &self.config.me;
-        self.register
-            .member(me)
-            .filter(|member| member.fenced.is_none() && member.term > self.last_own_term)
-            .filter(|member| !self.has_ended(member))?;
+        let member = self.register.member(me)?;
+        let is_foreign_term = member.fenced.is_none() && member.term > self.last_own_term;
+        if !is_foreign_term || self.has_ended(member) {
+            return None;
+        }
         let until = self.own_keys_changed_at + self.register.wait_for(me)?;
         (until > self.now).then_some(until)
     }
@@ -364,14 +362,14 @@ impl Cluster {
         let now = self.now;
         let timing = self.config.timing;
         let me = self.config.me.clone();
-        let Some(standing) = self.active_term_mut() else { return };
-        if standing.next_beat > now || !standing.keeper_is_responsive(now, timing.hold) {
+        let Some(active) = self.active_term_mut() else { return };
+        if active.next_beat > now || !active.keeper_is_responsive(now, timing.hold) {
             return;
         }
-        standing.next_beat = now + timing.beat;
-        standing.beat += 1;
-        let revision = standing.revision;
-        let beat = standing.beat;
+        active.next_beat = now + timing.beat;
+        active.beat += 1;
+        let revision = active.revision;
+        let beat = active.beat;
         let transaction = Transaction {
             conditions: vec![Condition::At(Key::Epoch(me.clone()), revision)],
             writes: vec![Write::Put(Key::Beat(me), Value::Beat(beat))],
@@ -405,14 +403,14 @@ impl Cluster {
         }
         self.release_retained_groups(sent);
 
-        let Some(standing) = self.active_term_mut() else { return };
-        standing.confirmed = standing.confirmed.max(sent);
-        let back = std::mem::take(&mut standing.away);
+        let Some(active) = self.active_term_mut() else { return };
+        active.confirmed = active.confirmed.max(sent);
+        let back = std::mem::take(&mut active.away);
         if back {
             effects.push(Effect::Fact(Fact::StoreBack));
         }
-        if sent + hold > standing.deadline {
-            standing.deadline = sent + hold;
+        if sent + hold > active.deadline {
+            active.deadline = sent + hold;
             self.send_deadline_to_keeper(effects);
         }
         self.dirty |= back;
@@ -420,25 +418,26 @@ impl Cluster {
 
     pub(super) fn send_deadline_to_keeper(&mut self, effects: &mut Vec<Effect>) {
         let now = self.now;
-        let Some(standing) = self.active_term_mut() else { return };
-        standing.number += 1;
-        standing.unanswered.get_or_insert(now);
-        let ActiveTerm { term, number, deadline, .. } = *standing;
+        let Some(active) = self.active_term_mut() else { return };
+        active.number += 1;
+        active.unanswered.get_or_insert(now);
+        let ActiveTerm { term, number, deadline, .. } = *active;
         effects.push(Effect::Arm { term, number, deadline });
     }
 
     pub(super) fn handle_keeper_ack(&mut self, number: u64) {
         let now = self.now;
-        let Some(standing) = self.active_term_mut() else { return };
-        if number == 0 || number > standing.number {
+        let Some(active) = self.active_term_mut() else { return };
+        if number == 0 || number > active.number {
             return;
         }
         // The keeper has just responded, so the timeout for any remaining acknowledgements starts
         // now.
-        standing.unanswered = (number < standing.number).then_some(now);
-        standing.answered = standing.answered.max(number);
-        let short = matches!(standing.lease_mode, LeaseMode::Shortened { .. });
-        let first = !std::mem::replace(&mut standing.armed, true);
+        active.unanswered = (number < active.number).then_some(now);
+        active.answered = active.answered.max(number);
+        let short = matches!(active.lease_mode, LeaseMode::Shortened { .. });
+        let first = !active.armed;
+        active.armed = true;
         self.dirty |= first || short;
     }
 
@@ -446,7 +445,7 @@ impl Cluster {
 
     /// Ends the current term and kills its groups.
     pub(super) fn end_term(&mut self, why: String, effects: &mut Vec<Effect>) {
-        let Some(term) = self.active_term().map(|standing| standing.term) else { return };
+        let Some(term) = self.active_term().map(|active| active.term) else { return };
         effects.push(Effect::End { term });
         self.report_term_end(term, why, effects);
         self.own_keys_changed_at = self.now;
@@ -463,8 +462,8 @@ impl Cluster {
     /// Records that the wall clock was set forward. The keeper has moved the deadline closer, and
     /// reports separately if the lease has expired.
     pub(super) fn handle_clock_set(&mut self, ahead: u64) {
-        if let Some(standing) = self.active_term_mut() {
-            standing.ahead = ahead;
+        if let Some(active) = self.active_term_mut() {
+            active.ahead = ahead;
         }
     }
 
@@ -483,8 +482,8 @@ impl Cluster {
     pub(super) fn handle_term_killed(&mut self, term: Term, effects: &mut Vec<Effect>) {
         let again = match &self.membership {
             Membership::Ending { term: own, again } if *own == term => *again,
-            Membership::Member(standing) if standing.term == term => {
-                let why = match standing.ahead {
+            Membership::Member(active) if active.term == term => {
+                let why = match active.ahead {
                     0 => "the lease has expired".into(),
                     ahead => format!(
                         "the clock was set {}.{}s forward, which woodward treats as a system suspend, so the lease has expired",
@@ -508,8 +507,8 @@ impl Cluster {
     }
 
     fn report_term_end(&self, term: Term, why: String, effects: &mut Vec<Effect>) {
-        let held = self.config.groups.iter().zip(&self.local_groups).filter(|(group, part)| {
-            part.epoch().is_some_and(|epoch| !self.was_stopped(&group.name, epoch))
+        let held = self.config.groups.iter().zip(&self.local_groups).filter(|(group, local)| {
+            local.epoch().is_some_and(|epoch| !self.was_stopped(&group.name, epoch))
         });
         let groups = held.map(|(group, _)| group.name.clone()).collect();
         effects.push(Effect::Fact(Fact::TermOver { term, groups, why }));
@@ -518,15 +517,15 @@ impl Cluster {
     /// Checks this node's epoch key, and ends the term if anything other than this node's own
     /// announcement has changed it.
     pub(super) fn verify_own_epoch_key(&mut self, effects: &mut Vec<Effect>) {
-        let Some(standing) = self.active_term() else { return };
+        let Some(active) = self.active_term() else { return };
         let key = Key::Epoch(self.config.me.clone());
-        if self.register.revision < standing.revision
-            || self.register.revision_of(&key) == standing.revision
+        if self.register.revision < active.revision
+            || self.register.revision_of(&key) == active.revision
         {
             return;
         }
         let own = self.register.member(&self.config.me);
-        if let Some(member) = own.filter(|own| own.fenced.is_none() && own.term == standing.term) {
+        if let Some(member) = own.filter(|own| own.fenced.is_none() && own.term == active.term) {
             let timing = member.timing;
             return self.handle_own_announcement(self.register.revision_of(&key), timing, effects);
         }
@@ -562,22 +561,22 @@ impl Cluster {
             return self.wake_at(sent + hold);
         }
 
-        let Some(standing) = self.active_term() else { return };
+        let Some(active) = self.active_term() else { return };
         let mut groups = self.local_groups.iter().enumerate();
-        let runs = groups.any(|(i, part)| {
-            part.epoch().is_some() || !part.cleanup.is_done() && self.owned_epoch(i).is_some()
+        let runs = groups.any(|(i, local)| {
+            local.epoch().is_some() || !local.cleanup.is_done() && self.owned_epoch(i).is_some()
         });
-        if runs || self.has_groups_to_reassign() || self.register.revision < standing.revision {
+        if runs || self.has_groups_to_reassign() || self.register.revision < active.revision {
             return;
         }
 
         let key = Key::Epoch(self.config.me.clone());
         let me = self.config.me.clone();
         let transaction = Transaction {
-            conditions: vec![Condition::At(key.clone(), standing.revision)],
+            conditions: vec![Condition::At(key.clone(), active.revision)],
             writes: vec![Write::Put(
                 key,
-                Value::Epoch(self.own_member_record(standing.term, Some(me))),
+                Value::Epoch(self.own_member_record(active.term, Some(me))),
             )],
         };
 

@@ -27,7 +27,7 @@ pub(super) enum SlotState {
 
 impl SlotState {
     /// Returns whether an update from the watch may free the slot.
-    pub fn waits_for_news(&self) -> bool {
+    pub fn waits_for_watch(&self) -> bool {
         matches!(self, SlotState::Committed { .. } | SlotState::Failed { .. })
     }
 }
@@ -144,8 +144,8 @@ impl Cluster {
             // Only this node writes its epoch key during its term, so the next heartbeat reveals
             // what happened.
             (Purpose::Announce, Answer::Refused) => {
-                if let Some(standing) = self.active_term_mut() {
-                    standing.rewriting_since = None;
+                if let Some(active) = self.active_term_mut() {
+                    active.rewriting_since = None;
                 }
             }
             // The watch delivers the new value.

@@ -121,7 +121,10 @@ impl Cluster {
         for (key, (at, value)) in &current {
             if before.get(key).is_none_or(|(before, _)| before != at) {
                 self.handle_key_change(key, Some(value), false, effects);
-                if let (false, Key::Owner(_), Value::Owner(owner)) = (first, key, value) {
+                if !first
+                    && let Key::Owner(_) = key
+                    && let Value::Owner(owner) = value
+                {
                     self.report_new_owner(key, *at, owner, effects);
                 }
             }
@@ -208,7 +211,7 @@ impl Cluster {
         if self.watched_revision() >= self.seen {
             self.behind_since = None;
         }
-        self.dirty |= self.decision_slot.waits_for_news() || self.status_slot.waits_for_news();
+        self.dirty |= self.decision_slot.waits_for_watch() || self.status_slot.waits_for_watch();
         if self.dirty {
             self.verify_own_epoch_key(effects);
             self.verify_ownership(effects);
@@ -296,11 +299,8 @@ impl Cluster {
                     .register
                     .member(node)
                     .is_none_or(|own| own.fenced.is_some() || own.term <= self.last_own_term);
-                if live
-                    && !own
-                    && matches!(key, Key::Beat(_))
-                    && !std::mem::replace(&mut self.name_conflict, true)
-                {
+                if live && !own && matches!(key, Key::Beat(_)) && !self.name_conflict {
+                    self.name_conflict = true;
                     effects.push(Effect::Fact(Fact::NameTaken));
                 }
             }
@@ -318,7 +318,7 @@ impl Cluster {
                 if let (Some(i), Some(Value::Owner(owner))) = (self.group_index(group), value)
                     && matches!(owner.why, Why::Failback | Why::Rollback(_))
                 {
-                    self.local_groups[i].flapped = Some(self.now);
+                    self.local_groups[i].failback.last_seen_at = Some(self.now);
                 }
             }
             _ => {}

@@ -165,7 +165,7 @@ impl Cluster {
 
     /// Continues with the state of the previous daemon, directly after [`Cluster::resume`].
     pub fn resume_failsafe(&mut self, saved: Saved) {
-        let Some(deadline) = self.active_term().map(|standing| standing.deadline) else { return };
+        let Some(deadline) = self.active_term().map(|active| active.deadline) else { return };
         self.failsafe.extended =
             saved.is_extended.then(|| deadline.min(self.now + self.config.timing.hold));
         self.failsafe.saved = saved;

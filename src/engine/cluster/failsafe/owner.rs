@@ -50,7 +50,9 @@ impl Cluster {
         let has_group = |node: &&Name| {
             self.register.member(node).is_some_and(|member| member.groups.contains(group))
         };
-        self.nodes().filter(has_group).try_for_each(|node| address_of(node).map(drop))?;
+        for node in self.nodes().filter(has_group) {
+            address_of(node)?;
+        }
         list.split(' ')
             .filter(|node| *node != &**owner)
             .map(|node| address_of(&node.into()))
@@ -62,12 +64,15 @@ impl Cluster {
     pub(in crate::cluster) fn update_standbys(&mut self) {
         let published = self.register.revision_of(&self.own_epoch_key());
         if self.failsafe.saved.is_changing
-            || self.active_term().is_none_or(|standing| standing.revision != published)
+            || self.active_term().is_none_or(|active| active.revision != published)
         {
             return;
         }
-        let groups = self.config.groups.iter().filter(|_| self.failsafe.config.address.is_some());
-        let standbys = groups.filter_map(|group| {
+        if self.failsafe.config.address.is_none() {
+            self.failsafe.saved.standbys.clear();
+            return;
+        }
+        let standbys = self.config.groups.iter().filter_map(|group| {
             Some((group.name.clone(), self.standbys_of(&self.config.me, &group.name).ok()?))
         });
         self.failsafe.saved.standbys = standbys.collect();
@@ -112,10 +117,10 @@ impl Cluster {
     /// Returns the groups that may have processes on this node, now or after an operator's start.
     pub(super) fn running_groups(&self) -> impl Iterator<Item = (&Name, Epoch)> {
         let groups = self.config.groups.iter().zip(&self.local_groups);
-        let running = groups.filter(|(group, part)| {
-            !matches!(part.here, GroupState::Released { .. }) || self.is_retained(&group.name)
+        let running = groups.filter(|(group, local)| {
+            !matches!(local.state, GroupState::Released { .. }) || self.is_retained(&group.name)
         });
-        running.filter_map(|(group, part)| Some((&group.name, part.epoch()?)))
+        running.filter_map(|(group, local)| Some((&group.name, local.epoch()?)))
     }
 
     /// Returns whether a group may run on promises.
@@ -136,8 +141,7 @@ impl Cluster {
     }
 
     fn needs_promises(&self) -> bool {
-        self.active_term()
-            .is_some_and(|standing| !standing.is_heard(self.now, self.config.timing.hold))
+        self.active_term().is_some_and(|active| !active.is_heard(self.now, self.config.timing.hold))
     }
 
     /// Returns whether promises could extend the lease. One lease covers all groups, so each of
@@ -152,7 +156,9 @@ impl Cluster {
     /// Returns when the next questions are due. While the store responds, they only test the
     /// connections.
     pub(in crate::cluster) fn failsafe_deadline(&self) -> Option<Time> {
-        self.active_term().filter(|_| self.may_ask())?;
+        if self.active_term().is_none() || !self.may_ask() {
+            return None;
+        }
         let timing = self.config.timing;
         let (last, interval) = if self.needs_promises() {
             (self.failsafe.asked, (timing.hold / QUESTIONS_PER_LEASE).max(Duration::from_millis(1)))
@@ -172,7 +178,7 @@ impl Cluster {
         let mut question = Message {
             owner: self.config.me.clone(),
             address: self.failsafe.config.address.clone().unwrap_or_default(),
-            term: self.active_term().map(|standing| standing.term).unwrap_or_default(),
+            term: self.active_term().map(|active| active.term).unwrap_or_default(),
             sent: self.now,
             ..Message::default()
         };
@@ -218,8 +224,8 @@ impl Cluster {
 
     pub(super) fn handle_promise(&mut self, message: Message, effects: &mut Vec<Effect>) {
         let Message { owner, standby, group, epoch, term, sent, hold, is_leaving, .. } = message;
-        let is_own = owner == self.config.me
-            && self.active_term().is_some_and(|standing| standing.term == term);
+        let is_own =
+            owner == self.config.me && self.active_term().is_some_and(|active| active.term == term);
         if !is_own
             || sent > self.now
             || !self.running_groups().any(|running| running == (&group, epoch))
@@ -245,7 +251,11 @@ impl Cluster {
     /// Returns until when every running group has the promises of all its standbys.
     fn promised_until(&self) -> Option<Time> {
         let hold = self.config.timing.hold;
-        let mut until = self.failsafe.asked.filter(|_| self.may_ask())? + hold;
+        let asked = self.failsafe.asked?;
+        if !self.may_ask() {
+            return None;
+        }
+        let mut until = asked + hold;
         for (group, epoch) in self.running_groups() {
             for (standby, _) in self.failsafe.saved.standbys.get(group)? {
                 let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
@@ -258,18 +268,17 @@ impl Cluster {
 
     fn extend_lease_by_promises(&mut self, effects: &mut Vec<Effect>) {
         let Some(until) = self.promised_until() else { return };
-        let Some(standing) = self.active_term_mut().filter(|standing| standing.deadline < until)
-        else {
+        let Some(active) = self.active_term_mut().filter(|active| active.deadline < until) else {
             return;
         };
-        standing.deadline = until;
+        active.deadline = until;
         self.failsafe.extended = Some(until);
         self.send_deadline_to_keeper(effects);
     }
 
     /// Returns the part of the lease that promises have granted, if the deadline rests on them.
     pub(in crate::cluster) fn lease_from_promises(&self) -> Option<Time> {
-        self.failsafe.extended.and_then(|_| self.promised_until())
+        if self.is_lease_promised() { self.promised_until() } else { None }
     }
 
     /// Returns whether the deadline rests on promises. No group may start then, because they were
@@ -286,16 +295,19 @@ impl Cluster {
     /// Returns why the lease has expired, with the standbys whose promises were missing.
     pub(in crate::cluster) fn expiry_reason(&self) -> String {
         let mut missing: Vec<&str> = Vec::new();
-        for (group, _) in self.running_groups().filter(|_| self.failsafe.asked.is_some()) {
-            for (standby, _) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
-                let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
-                if promise.is_none_or(|promise| promise.until <= self.now)
-                    && !missing.contains(&&**standby)
-                {
-                    missing.push(standby);
+        if self.failsafe.asked.is_some() {
+            for (group, _) in self.running_groups() {
+                for (standby, _) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
+                    let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
+                    if promise.is_none_or(|promise| promise.until <= self.now)
+                        && !missing.contains(&&**standby)
+                    {
+                        missing.push(standby);
+                    }
                 }
             }
         }
+
         let reason = "no heartbeat was confirmed in time";
         if missing.is_empty() {
             reason.into()

@@ -109,20 +109,23 @@ impl Cluster {
         let is_failsafe = list.is_some() || self.failsafe.config.groups.contains(group);
         let wait =
             list.and(last_owner).and_then(|node| self.register.wait_for(node)).unwrap_or_default();
-        let started = self.failsafe.config.started.filter(|_| is_failsafe);
-        Some(
-            started.map_or(promised, |started| {
-                promised.max(started + wait.max(self.config.timing.wait))
-            }),
-        )
+        match self.failsafe.config.started {
+            // An earlier daemon may have given promises until this one started.
+            Some(started) if is_failsafe => {
+                Some(promised.max(started + wait.max(self.config.timing.wait)))
+            }
+            _ => Some(promised),
+        }
     }
 
     /// Returns whether this node may take a group now. If it may do so later, that time is added to
     /// `wake`.
     pub(in crate::cluster) fn may_claim(&self, group: &Name, wake: &mut Vec<Time>) -> bool {
-        let at = self.claim_time(group);
-        wake.extend(at.filter(|at| *at > self.now));
-        at.is_some_and(|at| at <= self.now)
+        let Some(at) = self.claim_time(group) else { return false };
+        if at > self.now {
+            wake.push(at);
+        }
+        at <= self.now
     }
 
     /// Returns from when this node may end the term of `node` or fence it, or `None` if it never
@@ -147,7 +150,10 @@ impl Cluster {
         let is_checked = self.register.owner(group).is_some_and(|(_, owner)| {
             owner.by == self.config.me || owner.from.as_ref() == Some(&owner.by)
         });
-        if let Some(at) = self.claim_time(group).filter(|at| !is_checked && *at > self.now) {
+        if let Some(at) = self.claim_time(group)
+            && !is_checked
+            && at > self.now
+        {
             self.wake_at(at);
             return false;
         }
