@@ -273,11 +273,13 @@ impl Applier<'_> {
                 .left_over_one_shots
                 .iter()
                 .find(|(_, pid, started)| clock::started(*pid) == *started);
-            let left_over =
-                left_over.filter(|_| began.elapsed() < EXIT_TIMEOUT).map(|(path, ..)| path);
-            let Some(path) =
-                forecast.paths.iter().find(is_running).map(|path| &path.path).or(left_over)
-            else {
+            let path = if let Some(running) = forecast.paths.iter().find(is_running) {
+                &running.path
+            } else if let Some((path, ..)) = left_over
+                && began.elapsed() < EXIT_TIMEOUT
+            {
+                path
+            } else {
                 return Ok(forecast);
             };
 

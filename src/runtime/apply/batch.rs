@@ -171,10 +171,11 @@ impl Batch {
             }
 
             files.push(entry.clone());
-            let invalid = still_invalid.iter().find(|it| it.installed == *entry);
-            match invalid
-                .map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()).into()))
-            {
+            let result = match still_invalid.iter().find(|it| it.installed == *entry) {
+                Some(invalid) => Err(Refused::Broken(invalid.error.clone()).into()),
+                None => read(&files),
+            };
+            match result {
                 Ok(proposals) => {
                     self.proposals = proposals;
                     self.no_longer_invalid.push(entry.clone());
@@ -229,7 +230,9 @@ impl Batch {
                 let read = self.read_rollback(handle.revisions(), &tree, to, &running);
                 // The target is known only now, and the full list of differences says more than a
                 // plain refusal.
-                self.exact_files.as_ref().map_or(Ok(()), ExactFiles::check)?;
+                if let Some(files) = &self.exact_files {
+                    files.check()?;
+                }
                 read?
             }
             Operation::Remove(tree) => {
@@ -261,16 +264,20 @@ impl Batch {
 
             let Some(current) = ledger.current() else { continue };
             proposal.steps_of_other_release.extend(still_skipped(handle, current));
-            let note = proposal.note_on_presumed_data(&files, current.origin.at);
-            self.data_notes.extend(note.map(|text| notice(&tree, text)));
+            if let Some(text) = proposal.note_on_presumed_data(&files, current.origin.at) {
+                self.data_notes.push(notice(&tree, text));
+            }
         }
 
-        for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
-            // A rollout leaves most hosts unchanged on purpose.
-            let is_idle =
-                self.terms.rollout.is_none() && proposal.has_running_input(&self.earlier, &running);
-            let note = proposal.note_on_unnamed_code(&running, is_idle);
-            self.remarks.extend(note.map(|text| notice(&proposal.source.id, text)));
+        if !self.changes_only_limits {
+            for proposal in &self.proposals {
+                // A rollout leaves most hosts unchanged on purpose.
+                let is_idle = self.terms.rollout.is_none()
+                    && proposal.has_running_input(&self.earlier, &running);
+                if let Some(text) = proposal.note_on_unnamed_code(&running, is_idle) {
+                    self.remarks.push(notice(&proposal.source.id, text));
+                }
+            }
         }
 
         Ok(self.check_next_start(&handle.saved)?)
@@ -440,8 +447,10 @@ impl Applier<'_> {
 
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
             let earlier = batch.earlier.snapshot(&tree);
-            let source =
-                batch.restores.get(&tree).copied().filter(|_| batch.cause == Cause::Rollback);
+            let source = match batch.cause {
+                Cause::Rollback => batch.restores.get(&tree).copied(),
+                _ => None,
+            };
             let summary = match (source, snapshot.summary(earlier.as_ref())) {
                 (Some(source), _) => format!("rollback to {source}"),
                 (None, summary) if batch.cause == Cause::Undo => format!("undo: {summary}"),

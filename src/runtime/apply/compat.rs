@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Applier, Proposal};
 use crate::plan::WorkerPlan;
-use crate::runtime::changes::machine::{Build, Event, Revision, RevisionLedger};
+use crate::runtime::changes::machine::{Build, ChangeInput, Revision, RevisionLedger};
 use crate::runtime::recovery::applied::Applied;
 use crate::tree::named_files::git::is_tracked;
 use crate::tree::named_files::{ChangedPath, Recorded};
@@ -234,7 +234,7 @@ impl Applier<'_> {
         let input = proposal.steps().find(|it| has_succeeded && it.path == step).map(input_of);
         let tree = proposal.source.id.clone();
         self.changes
-            .feed(Event::Built { tree, step, build: Build { input, outputs, touched } })
+            .feed(ChangeInput::Built { tree, step, build: Build { input, outputs, touched } })
             .await;
     }
 
@@ -252,7 +252,7 @@ impl Applier<'_> {
                 let input = proposal.steps().find(|it| it.path == *step).map(input_of);
                 let build = Build { input, ..run.clone() };
                 self.changes
-                    .feed(Event::Built { tree: tree.clone(), step: step.clone(), build })
+                    .feed(ChangeInput::Built { tree: tree.clone(), step: step.clone(), build })
                     .await;
             }
         }

@@ -75,10 +75,12 @@ pub(in crate::runtime) fn check_tree(
     dry: bool,
     digest: impl FnOnce() -> String,
 ) -> Result<Option<String>, Refused> {
-    let digest = (dry || expected.is_some()).then(digest);
-    if expected.is_none() || expected == digest.as_deref() {
-        Ok(digest.filter(|_| dry))
-    } else {
-        Err(Refused::Outdated { applied: Vec::new() })
+    if !dry && expected.is_none() {
+        return Ok(None);
     }
+    let digest = digest();
+    if expected.is_some_and(|expected| expected != digest) {
+        return Err(Refused::Outdated { applied: Vec::new() });
+    }
+    Ok(dry.then_some(digest))
 }

@@ -23,7 +23,11 @@ fn rollback_target<'l>(
     tree: &str,
     to: Option<u64>,
 ) -> Result<&'l Revision, Failure> {
-    let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
+    let target = match to {
+        Some(number) => ledger.get(number),
+        None => ledger.rollback_target(),
+    };
+    let why = match (to, target) {
         (_, Some(target)) if target.took_effect() => return Ok(target),
         // Its migration has not succeeded, and a rollback would skip it.
         (_, Some(target)) => format!("revision {} never took effect", target.number),
@@ -37,12 +41,15 @@ fn rollback_target<'l>(
 /// Describes a revision by its number, its variables and its message.
 fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     let mut parts = vec![format_vars(snapshot.vars().into_iter())];
-    parts.extend(revision.origin.message.iter().map(|message| format!("\"{message}\"")));
+    if let Some(message) = &revision.origin.message {
+        parts.push(format!("\"{message}\""));
+    }
     parts.push(format!("by {}", revision.origin.by));
-    parts.extend(match &revision.crash_loop {
-        Some(path) => Some(format!("{path} never ran steadily")),
-        None => (!revision.has_served()).then(|| "never live".to_owned()),
-    });
+    if let Some(path) = &revision.crash_loop {
+        parts.push(format!("{path} never ran steadily"));
+    } else if !revision.has_served() {
+        parts.push("never live".to_owned());
+    }
     parts.retain(|part| !part.is_empty());
     format!("revision {} ({})", revision.number, parts.join(", "))
 }
@@ -101,7 +108,9 @@ impl Batch {
         let applied = self.earlier.clone();
         let disk = Disk { revisions, applied: &applied, tree, ledger: &ledger };
 
-        if let (None, Some(current)) = (to, ledger.kept_by_refusal()) {
+        if to.is_none()
+            && let Some(current) = ledger.kept_by_refusal()
+        {
             if let Some(restored) = disk.restored_revision() {
                 return self.read_rollback(revisions, tree, Some(restored.number), running);
             }
@@ -111,7 +120,9 @@ impl Batch {
                 "the last apply was refused, so {tree} stays at revision {}",
                 current.number
             );
-            text.extend(self.changes_only_limits.then_some(", and nothing is changed"));
+            if self.changes_only_limits {
+                text.push_str(", and nothing is changed");
+            }
             text.push_str(&match ledger.previous() {
                 Some(it) => {
                     format!("; to go further back, run woodward rollback {tree} --to {}", it.number)

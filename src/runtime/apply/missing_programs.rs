@@ -195,7 +195,8 @@ impl Applier<'_> {
         // The value is whether the service is an instance of a template.
         let running: HashMap<&str, bool> = running
             .map(|it| {
-                (ChildPath::new(&it.path).planned(), ChildPath::new(&it.path).planned() != it.path)
+                let planned = ChildPath::new(&it.path).planned();
+                (planned, planned != it.path)
             })
             .collect();
         if running.is_empty() {
@@ -255,7 +256,10 @@ impl Applier<'_> {
         let mut seen = HashSet::new();
         let mut abort = self.progress.abort_signal(id);
         for Replacement { at, image, .. } in &replacements {
-            let Some(image) = image.as_ref().filter(|it| seen.insert(&it.key)) else { continue };
+            let Some(image) = image else { continue };
+            if !seen.insert(&image.key) {
+                continue;
+            }
             let worker = &plan.workers[*at];
             let shown =
                 hide(&plan.secrets, &format!("the image {} of {}", image.name, worker.path));

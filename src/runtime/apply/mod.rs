@@ -38,7 +38,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::{Reply, Verb};
 
-use super::changes::machine::{Cause, Event, Revision, Undo};
+use super::changes::machine::{Cause, ChangeInput, Revision, Undo};
 use super::changes::{Changes, Progress, Refusal, Terms, notice};
 use super::dispatcher::inbox::{ApplyStep, Input};
 use super::plans::set::{self, Set};
@@ -322,12 +322,14 @@ impl Applier<'_> {
         for mut proposal in proposals {
             // An apply that is bound to a preview reports all that the preview has.
             proposal.explains_waits = proposal.expected.is_some();
-            let undo =
-                (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
-                    let layer = earlier.override_layer(&proposal.source.file);
-                    Undo::Limits { tree: proposal.source.id.clone(), layer }
-                });
-            if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
+            let mut undo = None;
+            if changes_only_limits && proposal.changes_anything(&earlier, &running) {
+                let layer = earlier.override_layer(&proposal.source.file);
+                undo = Some(Undo::Limits { tree: proposal.source.id.clone(), layer });
+            }
+            if let Some(revision) = &proposal.revision
+                && proposal.is_joined
+            {
                 let counts =
                     format!("the same as revision {}, which is under way", revision.number);
                 self.runtime.record.fact(applied_event(&proposal.source.id, &counts, None, who));
@@ -344,7 +346,7 @@ impl Applier<'_> {
             forecasts.push(forecast);
 
             if let Some(undo) = undo {
-                self.changes.feed(Event::Undoable(undo)).await;
+                self.changes.feed(ChangeInput::Undoable(undo)).await;
             }
             self.changes
                 .report_switch(id, &terms, reload, last_generation, changes_only_limits)
@@ -377,9 +379,9 @@ impl Applier<'_> {
             answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
-            old_keys.inspect(|old_keys| {
-                values::explain(&mut forecast, old_keys, &new_keys, is_from_disk)
-            });
+            if let Some(old_keys) = old_keys {
+                values::explain(&mut forecast, &old_keys, &new_keys, is_from_disk);
+            }
             values::name_changed_files(&mut forecast, &plan, &old_files, &new_files);
             forecast
         });
@@ -397,20 +399,20 @@ impl Applier<'_> {
             let with_hooks = running.filter(|plan| !plan.before_apply.is_empty());
             if with_hooks.is_some() || batch.proposals.len() > 1 {
                 let forecast = self.preview(proposal, &batch.terms.who).await?;
-                due.extend(
-                    with_hooks
-                        .filter(|_| forecast.paths.iter().any(|path| path.what != What::Stay)),
-                );
+                if let Some(plan) = with_hooks
+                    && forecast.paths.iter().any(|path| path.what != What::Stay)
+                {
+                    due.push(plan);
+                }
             }
         }
 
         // The commands often need the very service that the failed release has broken.
         let is_going_back = batch.cause != Cause::Apply;
-        let within = batch
-            .terms
-            .timeout
-            .filter(|_| is_going_back)
-            .map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
+        let within = match batch.terms.timeout {
+            Some(timeout) if is_going_back => timeout.min(HOOK_TIMEOUT),
+            _ => HOOK_TIMEOUT,
+        };
 
         for plan in due {
             let done =

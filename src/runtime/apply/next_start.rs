@@ -23,13 +23,16 @@ impl Batch {
         if !saves_limits && self.terms.saving.is_empty() && from_disk().next().is_none() {
             return Ok(());
         }
-        from_disk().try_for_each(|proposal| self.check_not_included(proposal, command))?;
+        for proposal in from_disk() {
+            self.check_not_included(proposal, command)?;
+        }
 
         let mut next = NextStart::new(&self.earlier, saved);
         for Proposal { source, overrides, .. } in &self.proposals {
             next.variables.insert(source.id.clone(), self.terms.saving.clone());
-            let layer = overrides.clone().flatten().filter(|_| saves_limits);
-            next.limits.extend(layer.map(|layer| (source.file.clone(), layer)));
+            if saves_limits && let Some(Some(layer)) = overrides {
+                next.limits.insert(source.file.clone(), layer.clone());
+            }
         }
         if self.is_what_starts(&next, command) {
             return Ok(());
@@ -100,7 +103,8 @@ impl Batch {
         }
 
         let options = Options { vars: running.vars.clone(), ..self.earlier.options() };
-        drop(tree::load(&running.file, &options));
+        // The tree is loaded only to learn which files it reads.
+        let _ = tree::load(&running.file, &options);
         if options
             .files
             .seen()

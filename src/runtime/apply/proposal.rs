@@ -180,7 +180,8 @@ pub(super) fn rebind(
             options = with(applied.options());
             (reading, keys) = tree::read_for_apply(&source.file, &options);
         }
-        let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+        let errors: String =
+            reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
         let plan = reading.plan.filter(|plan| *plan.tree.id == *source.id).ok_or_else(|| {
             Refused::Broken(format!(
                 "{errors}cannot apply {} with these variables; nothing was changed",
@@ -216,7 +217,8 @@ pub(super) fn restore(
         overrides = Some(None);
         (reading, keys) = tree::read_for_apply(&source.file, &options);
     }
-    let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+    let errors: String =
+        reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let plan = reading.plan.ok_or_else(|| {
         Refused::Broken(format!(
             "{errors}cannot roll back {}: the revision is invalid now; nothing was changed",
@@ -240,7 +242,8 @@ pub(super) fn change_groups(
     snapshot.seen.go_on(Files::of(&source.file, &change.new_text(applied, &source)?).seen());
     let options = applied.options_for(&snapshot, Some(applied.override_layer(&source.file)));
     let (reading, keys) = tree::read_for_apply(&source.file, &options);
-    let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+    let errors: String =
+        reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let plan = reading.plan.ok_or_else(|| {
         Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed"))
     })?;
@@ -265,10 +268,11 @@ pub(super) fn override_proposal(
     };
     let (reading, keys) = tree::read_for_apply(&source.file, &options);
     let error = || {
-        let error = reading.diagnostics.iter().find(|said| said.severity == Severity::Error);
-        error.map_or_else(String::new, |said| match &said.allowed {
-            Some(allowed) => format!("{}; allowed: {allowed}", said.message),
-            None => said.message.clone(),
+        let error =
+            reading.diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);
+        error.map_or_else(String::new, |diagnostic| match &diagnostic.allowed {
+            Some(allowed) => format!("{}; allowed: {allowed}", diagnostic.message),
+            None => diagnostic.message.clone(),
         })
     };
     let plan = reading.plan.ok_or_else(|| wrong(error()))?;
@@ -312,14 +316,14 @@ pub(super) fn read_proposals(
         }
     }
 
-    let news =
+    let proposed_plan =
         |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
     let added = proposals
         .iter()
         .map(|new| &new.plan)
         .filter(|new| running.iter().all(|old| old.tree.id != new.tree.id));
     let plans: Vec<&Arc<Plan>> =
-        running.iter().map(|old| news(&old.tree.id).unwrap_or(old)).chain(added).collect();
+        running.iter().map(|old| proposed_plan(&old.tree.id).unwrap_or(old)).chain(added).collect();
     for (n, plan) in plans.iter().enumerate() {
         if let Some((address, one, other)) =
             plans[..n].iter().find_map(|before| sockets::shared(before, plan))
@@ -391,8 +395,10 @@ fn read_proposal(
                 hint: failure.hint,
             })?;
             let was_due = applied.invalid.iter().any(|invalid| invalid.file == *file);
-            let command = applied.start_command().filter(|_| was_due);
-            saved.with_variables(id, command.map_or(&[], |command| &command.vars))
+            match applied.start_command() {
+                Some(command) if was_due => saved.with_variables(id, &command.vars),
+                _ => saved.with_variables(id, &[]),
+            }
         }
         (None, None) => Vec::new(),
     };
@@ -416,7 +422,7 @@ fn read_proposal(
         text +=
             &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
         let repair =
-            of_tree.is_none().then(|| saved.repair_hint(file, &without_earlier())).flatten();
+            if of_tree.is_none() { saved.repair_hint(file, &without_earlier()) } else { None };
         return Err(Unreadable::Invalid { error: text, hint: repair });
     };
 
@@ -450,7 +456,8 @@ fn read_proposal(
         drop_known_warnings(&mut diagnostics, applied, of_tree, is_same);
     }
     let mut warnings: Vec<String> = diagnostics.iter().map(boot::one_line).collect();
-    if let Some(of_tree) = of_tree.filter(|_| running.iter().all(|old| old.version != plan.version))
+    if let Some(of_tree) = of_tree
+        && running.iter().all(|old| old.version != plan.version)
     {
         warnings.extend(super::hidden_edits::describe(applied, of_tree, &source, &options, vars));
     }

@@ -32,10 +32,13 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
             unmounted.map(|point| format!("cannot read its `environment_file`: {point}"));
         let error =
             worker.environment_refusal.clone().or(unmounted).or(first.map(|it| it.to_string()));
-        errors.extend(error.map(|error| (worker.path.clone(), error)));
+        if let Some(error) = error {
+            errors.insert(worker.path.clone(), error);
+        }
 
         // The failed start would make the group give up on this node.
-        if let (Some(point), Some(_)) = (&worker.mount, &plan.failover)
+        if let Some(point) = &worker.mount
+            && plan.failover.is_some()
             && let Err(error) = mountable_line(point)
         {
             errors

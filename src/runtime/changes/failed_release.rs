@@ -110,7 +110,7 @@ fn named_path(
         |path: &ChangedPath| own.has_moved(&path.root) && !theirs.has_moved(&path.root);
 
     changed.iter().filter(is_suspect).find_map(|path| {
-        let files = theirs.files(&path.root).filter(|_| !path.files.is_empty());
+        let files = if path.files.is_empty() { None } else { theirs.files(&path.root) };
         let Some(files) = files else {
             // Without the names of the files, the whole path must be that of the failed release.
             let is_named = theirs.digests().contains_key(from_path(&path.root).as_str());
@@ -169,7 +169,10 @@ fn check_links(plan: &Plan) -> Result<(), Failure> {
             tree::unusable_paths(worker).into_iter().find(|it| safe_path::is_refusal(&it.error));
         worker.environment_refusal.clone().or(refused.map(|it| it.to_string()))
     });
-    refusal.map_or(Ok(()), |why| Err(Failure::new(Code::Config, hide(&plan.secrets, &why))))
+    match refusal {
+        Some(why) => Err(Failure::new(Code::Config, hide(&plan.secrets, &why))),
+        None => Ok(()),
+    }
 }
 
 impl Revisions {
@@ -203,8 +206,11 @@ impl Revisions {
         }
 
         let abandoned: Vec<&Revision> = ledger.abandoned();
+        if abandoned.is_empty() {
+            return None;
+        }
         let applied = self.applied.load_full();
-        let running = applied.snapshot(tree).filter(|_| !abandoned.is_empty())?;
+        let running = applied.snapshot(tree)?;
         let file = &running.source.file;
         if !applied.start_command()?.reads(file) && boot::entry_of_file(file).is_none() {
             return None;
@@ -243,10 +249,10 @@ impl Revisions {
 
             let place =
                 named.map(|path| path.to_string()).or_else(|| edited_file(&running, &failed))?;
-            let fate =
+            let outcome =
                 if revision.stage == Stage::Refused { "was refused" } else { "was rolled back" };
             let cause = format!(
-                "revision {} of {tree} {fate}, but is still on disk at {place}, and {effect}",
+                "revision {} of {tree} {outcome}, but is still on disk at {place}, and {effect}",
                 revision.number
             );
             Some(FailedRelease::new(cause, restore(), tree, file))
@@ -262,7 +268,7 @@ impl Revisions {
 
 impl Changes {
     /// Examines the disk for each tree that has an abandoned revision.
-    pub(super) fn look_for_failed_releases(&self, machine: &Machine) {
+    pub(super) fn check_for_failed_releases(&self, machine: &Machine) {
         for tree in machine.ledgers.keys().cloned() {
             let changes = self.clone();
             spawn(async move { changes.examine_disk(tree).await });
@@ -349,7 +355,9 @@ impl Changes {
 
         // The event wakes the monitor, which lists the problem.
         let is_new = earlier.is_none() && found.is_some();
-        if let Some(release) = found.as_ref().filter(|_| is_new) {
+        if let Some(release) = &found
+            && is_new
+        {
             self.runtime.record.fact(notice(tree, release.cause.clone()));
             self.runtime.record.flush_events();
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Changes;
-use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
+use super::machine::{Cause, ChangeFault, ChangeInput, ChangeResult, Machine, Subject};
 use super::watch::{interrupted, tree_down};
 use crate::record::state::{self, Moment};
 use crate::record::view::State;
@@ -89,7 +89,7 @@ impl Changes {
     /// Returns a success for each first start whose services are all ready. A change that is
     /// submitted before they have reached their uptime would otherwise have no live revision to
     /// roll back to.
-    pub(super) fn accept_ready_starts(&self, machine: &Machine) -> Vec<Event> {
+    pub(super) fn accept_ready_starts(&self, machine: &Machine) -> Vec<ChangeInput> {
         let is_ready = |tree: &str| {
             let mut judge = self.first_start_judge(tree, Proof::Readiness);
             judge.assess(self.runtime.states().rows(), Moment::now()) == verdict::Verdict::Met
@@ -100,8 +100,10 @@ impl Changes {
             let first = ledger
                 .current()
                 .filter(|it| it.is_under_way() && it.configuration.cause == Cause::Run);
-            if let Some(revision) = first.filter(|_| is_ready(tree)) {
-                events.push(Event::Observed {
+            if let Some(revision) = first
+                && is_ready(tree)
+            {
+                events.push(ChangeInput::Observed {
                     tree: tree.clone(),
                     subject: Subject::Revision(revision.number),
                     verdict: Ok(()),

@@ -113,8 +113,10 @@ impl Following {
                     Some(Code::TryAgain) => Reply::Error(ErrorKind::Overtaken),
                     Some(_) => Reply::Error(ErrorKind::StartFailed),
                 };
-                // The caller need not wait for the reply.
-                let _ = answers.remove(&tree).map(|answer| answer.send(reply));
+                if let Some(answer) = answers.remove(&tree) {
+                    // The caller need not wait for the reply.
+                    let _ = answer.send(reply);
+                }
             }
         });
         Ok(reloads)

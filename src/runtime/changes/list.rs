@@ -175,14 +175,14 @@ pub(crate) fn stored_revisions(
         for revision in
             ledger.revisions.iter().rev().filter(|it| number.is_none_or(|n| n == it.number))
         {
-            let mut listed = describe(&Machine::default(), &tree, revision);
-            if let Some(earlier) =
-                ledger.before(revision.number).next().filter(|_| number.is_some())
+            let mut entry = describe(&Machine::default(), &tree, revision);
+            if number.is_some()
+                && let Some(earlier) = ledger.before(revision.number).next()
             {
-                listed.difference =
+                entry.difference =
                     compare(&store, &applied, &tree, [earlier, revision]).unwrap_or_default();
             }
-            all.push(listed);
+            all.push(entry);
         }
     }
     all
@@ -219,43 +219,41 @@ impl Revisions {
             .rev()
             .filter(|it| number.is_none_or(|number| number == it.number))
         {
-            let mut listed = describe(&machine, tree, revision);
-            if listed.in_effect {
+            let mut entry = describe(&machine, tree, revision);
+            if entry.in_effect {
                 #[cfg(feature = "full")]
                 {
-                    listed.shared_digest =
-                        super::release::shared_digest(&self.applied.load(), tree);
+                    entry.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
-                listed.notices = self.next_start(tree, revision.stage, true).await;
-                listed.notices.extend(note_on_overdue_steps(runtime, revision));
+                entry.notices = self.next_start(tree, revision.stage, true).await;
+                entry.notices.extend(note_on_overdue_steps(runtime, revision));
                 let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
-                listed.notices.extend(if failed.is_some() {
-                    failed
-                } else {
-                    runtime.new_code(tree).await
-                });
-                listed.notices.extend(self.store().error(tree));
+                match failed {
+                    Some(text) => entry.notices.push(text),
+                    None => entry.notices.extend(runtime.new_code(tree).await),
+                }
+                entry.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
-                    listed.notices.push(
+                    entry.notices.push(
                         "the revisions will not survive a reboot: there is no state directory"
                             .to_owned(),
                     );
                 }
             }
 
-            if let Some(earlier) =
-                ledger.before(revision.number).next().filter(|_| number.is_some())
+            if number.is_some()
+                && let Some(earlier) = ledger.before(revision.number).next()
             {
                 let [old, new] = [earlier, revision].map(Revision::clone);
                 let store = self.store().clone();
                 let applied = self.applied.load_full();
                 let tree = tree.to_owned();
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);
-                listed.difference =
+                entry.difference =
                     hang::in_background("compare", &[], compare).await.unwrap_or_default();
             }
 
-            all.push(listed);
+            all.push(entry);
         }
         all
     }

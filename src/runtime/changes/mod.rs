@@ -53,8 +53,8 @@ pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{RevisionEntry, stored_revisions};
 use machine::{
-    Cause, Change, ChangeFault, Configuration, Effect, Event, Machine, Order, Origin, Phase, Role,
-    Subject, Undo,
+    Cause, Change, ChangeFault, ChangeInput, Configuration, Effect, Machine, Order, Origin, Phase,
+    Role, Subject, Undo,
 };
 pub(crate) use report::{Outcome, Refusal};
 pub(crate) use revisions::Revisions;
@@ -226,7 +226,8 @@ impl Changes {
                     }
                 });
                 // The client may have disconnected.
-                return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
+                let _ = follower.send(Update::Finished(result.map(|()| Vec::new())));
+                return;
             }
 
             let timeout =
@@ -252,7 +253,7 @@ impl Changes {
             });
 
             let mut events = changes.accept_ready_starts(&machine);
-            events.push(Event::Submit(order));
+            events.push(ChangeInput::Submit(order));
             changes.advance(machine, events, Vec::new()).await;
         });
         following
@@ -312,21 +313,24 @@ impl Changes {
             earlier_revisions.insert(tree, number);
             snapshots.extend(earlier);
         }
-        let undo = Some(earlier_revisions).filter(|trees| !trees.is_empty()).map(Undo::Revisions);
-        let undo = undo.or_else(|| applied.legacy_undo_of_limits());
+        let undo = if earlier_revisions.is_empty() {
+            applied.legacy_undo_of_limits()
+        } else {
+            Some(Undo::Revisions(earlier_revisions))
+        };
 
         self.watch_for_recovery(&Machine::default(), &machine);
         let soon = clock::now().0 + GRACE_AFTER_RESTART;
         for it in &mut machine.changes {
             it.order.deadline = it.order.deadline.map(|at| at.max(soon));
         }
-        let mut events = vec![Event::Started { trees, origin, is_cold }];
-        events.extend(undo.map(Event::Undoable));
+        let mut events = vec![ChangeInput::Started { trees, origin, is_cold }];
+        events.extend(undo.map(ChangeInput::Undoable));
         events.extend(self.fail_lost_deploys(&machine));
         let changes = self.clone();
         spawn(async move {
             changes.advance(machine, events, snapshots).await;
-            changes.look_for_failed_releases(&changes.revisions.stored());
+            changes.check_for_failed_releases(&changes.revisions.stored());
         });
     }
 
@@ -357,13 +361,13 @@ impl Changes {
         }
     }
 
-    pub(super) async fn feed(&self, event: Event) {
+    pub(super) async fn feed(&self, event: ChangeInput) {
         self.advance(self.revisions.lock().await, vec![event], Vec::new()).await;
     }
 
     /// Gives a revision that is being prepared the files that its `apply_first` steps have left.
     pub(super) async fn amend(&self, number: u64, snapshot: Snapshot) {
-        let event = Event::Rehashed {
+        let event = ChangeInput::Rehashed {
             tree: snapshot.source.id.clone(),
             number,
             identity: snapshot.identity(),
@@ -385,7 +389,7 @@ impl Changes {
             };
 
         let trees = meant.map_or_else(|| self.revisions.trees(), |tree| vec![tree]);
-        let events = trees.into_iter().map(Event::ApplyRefused).collect();
+        let events = trees.into_iter().map(ChangeInput::ApplyRefused).collect();
         self.advance(self.revisions.lock().await, events, Vec::new()).await;
     }
 
@@ -393,7 +397,7 @@ impl Changes {
     async fn advance(
         &self,
         mut machine: OwnedMutexGuard<Machine>,
-        events: Vec<Event>,
+        events: Vec<ChangeInput>,
         snapshots: Vec<Snapshot>,
     ) {
         let before = self.revisions.stored();
@@ -465,7 +469,7 @@ impl Changes {
         let (batch, (trees, snapshots)) = match checked {
             Ok(checked) => checked,
             Err(refusal) => {
-                let invalid = invalid.filter(|_| refusal.failure.code == Code::Config);
+                let invalid = if refusal.failure.code == Code::Config { invalid } else { None };
                 return self.refuse(id, refusal, invalid).await;
             }
         };
@@ -476,10 +480,11 @@ impl Changes {
             .map(|it| &it.source.id)
             .filter(|tree| !stored.ledgers.contains_key(*tree))
         {
-            let ledger = self.revisions.store().recall_ledger(tree).await;
-            events.extend(ledger.map(|ledger| Event::Recalled { tree: tree.clone(), ledger }));
+            if let Some(ledger) = self.revisions.store().recall_ledger(tree).await {
+                events.push(ChangeInput::Recalled { tree: tree.clone(), ledger });
+            }
         }
-        events.push(Event::Checked { id, trees });
+        events.push(ChangeInput::Checked { id, trees });
 
         for it in &batch.announcements {
             self.progress.notify(id, Update::Event(it.clone()));
@@ -503,7 +508,7 @@ impl Changes {
         match self.prepare_when_idle(id, &mut batch).await {
             Ok(()) => {
                 self.progress.with_pending(id, |pending| pending.batch = Some(batch));
-                self.feed(Event::Prepared { id }).await;
+                self.feed(ChangeInput::Prepared { id }).await;
             }
             Err(refusal) => self.refuse(id, refusal, None).await,
         }
@@ -544,7 +549,7 @@ impl Changes {
             self.runtime.record.fact(notice);
         }
         self.progress.notify_apply_finished();
-        self.feed(Event::Committed { id }).await;
+        self.feed(ChangeInput::Committed { id }).await;
     }
 
     /// Reports that the engine has one tree of a change, and watches what comes of it.
@@ -560,7 +565,7 @@ impl Changes {
         let stored = self.revisions.stored();
         let part =
             stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
-        self.feed(Event::Switched { id, tree }).await;
+        self.feed(ChangeInput::Switched { id, tree }).await;
         let (subject, includes_unfinished) = match part.map(|part| part.role) {
             Some(Role::Creates(number)) => (Subject::Revision(number), true),
             Some(Role::Adjusts) => (Subject::Change(id), !is_limit),
@@ -583,11 +588,13 @@ impl Changes {
         // No client follows an automatic rollback, so its hint would be lost.
         let is_automatic =
             self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
-        error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("\n{hint}")));
+        if is_automatic && let Some(hint) = hint {
+            error.push_str(&format!("\n{hint}"));
+        }
         let fault = ChangeFault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
         self.progress.notify_apply_finished();
-        self.feed(Event::Refused { id, fault, invalid }).await;
+        self.feed(ChangeInput::Refused { id, fault, invalid }).await;
     }
 
     /// Reports the timeout of a change, unless the change finishes first and `finished` is closed.
@@ -614,7 +621,7 @@ impl Changes {
         let what = what.unwrap_or_else(|| "the apply to finish".to_owned());
         let why =
             format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
-        self.feed(Event::Expired { id, fault: ChangeFault::TimedOut(why) }).await;
+        self.feed(ChangeInput::Expired { id, fault: ChangeFault::TimedOut(why) }).await;
     }
 
     /// Saves the variables of a change that has succeeded, and reports its outcome.
@@ -637,7 +644,9 @@ impl Changes {
             }
         };
         #[cfg(feature = "full")]
-        if let (Ok(outcomes), false) = (&mut result, change.order.save.is_empty()) {
+        if let Ok(outcomes) = &mut result
+            && !change.order.save.is_empty()
+        {
             self.save_after_success(&change.order.save, &who, outcomes).await;
         }
 
@@ -652,7 +661,8 @@ impl Changes {
 
             match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await
             {
-                Ok(text) => notices.extend(text.map(|text| notice(&outcome.tree, text))),
+                Ok(Some(text)) => notices.push(notice(&outcome.tree, text)),
+                Ok(None) => {}
                 Err(failure) => outcome.failure = Some(failure),
             }
         }
@@ -660,9 +670,10 @@ impl Changes {
         for part in &change.parts {
             // A rollout restores the files on each host itself.
             let release = self.failed_release(&part.tree, failed_release::RESULT_TIMEOUT).await;
-            let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else {
+            let Some(release) = release else { continue };
+            if change.order.origin.rollout.is_some() {
                 continue;
-            };
+            }
             match &mut result {
                 Err(refusal) if refusal.failure.code != Code::Config => {
                     refusal.failure.message.push_str(&format!("\n{}", release.cause));
@@ -694,31 +705,38 @@ impl Changes {
             }
         }
         for outcome in result.iter().flatten().filter(|outcome| outcome.failure.is_none()) {
-            self.runtime.refresh_moved_images().await;
-            for changed in self.runtime.changed_code(&outcome.tree).await {
-                let _ = follower.send(Update::Event(notice(&outcome.tree, changed.describe())));
-            }
-
-            let revision =
-                outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
-            let Some(revision) = revision else { continue };
-            if revision.configuration.cause == Cause::Apply
-                && self.runtime.may_build_later(&outcome.tree)
-                && let Some(text) = self.runtime.new_code(&outcome.tree).await
-            {
-                let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
-            }
-
-            // An apply has just read the files on disk.
-            let compares_files = revision.configuration.cause != Cause::Apply;
-            for text in
-                self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await
-            {
-                let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
-            }
+            self.send_notices_after_success(outcome, machine, &follower).await;
         }
         // The client may have disconnected.
         let _ = follower.send(Update::Finished(result));
+    }
+
+    /// Warns the client if the code or the files on disk differ from what the tree now runs.
+    async fn send_notices_after_success(
+        &self,
+        outcome: &Outcome,
+        machine: &Machine,
+        follower: &mpsc::UnboundedSender<Update>,
+    ) {
+        self.runtime.refresh_moved_images().await;
+        for changed in self.runtime.changed_code(&outcome.tree).await {
+            let _ = follower.send(Update::Event(notice(&outcome.tree, changed.describe())));
+        }
+
+        let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
+        let Some(revision) = revision else { return };
+        if revision.configuration.cause == Cause::Apply
+            && self.runtime.may_build_later(&outcome.tree)
+            && let Some(text) = self.runtime.new_code(&outcome.tree).await
+        {
+            let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
+        }
+
+        // An apply has just read the files on disk.
+        let compares_files = revision.configuration.cause != Cause::Apply;
+        for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
+            let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
+        }
     }
 
     /// Saves variables if every tree has succeeded, so that a bad value does not outlast a reboot.

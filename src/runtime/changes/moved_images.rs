@@ -131,7 +131,8 @@ impl Handle {
     /// Requests a comparison in the background. It is repeated for as long as containers run.
     fn watch_images(&self) {
         if self.images.is_watching.swap(true, Ordering::Relaxed) {
-            return self.images.wanted.notify_one();
+            self.images.wanted.notify_one();
+            return;
         }
 
         let handle = self.clone();

@@ -151,7 +151,9 @@ impl Revisions {
                 || boot::entry_of_file(&running.source.file).is_some()
             {
                 all.extend(differing_variables(&applied, running, next, stage));
-                all.extend(compares_files.then(|| differing_files(running)).flatten());
+                if compares_files && let Some(text) = differing_files(running) {
+                    all.push(text);
+                }
             } else {
                 let file = running.source.file.display();
                 all.push(format!(

@@ -126,9 +126,12 @@ fn read_machine(store: &Store, snapshots: &[Snapshot], is_continued: bool) -> Ma
     for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {
         let known = machine.ledgers.get(tree).map_or(0, RevisionLedger::last_number);
         // A daemon that follows another must not wait for a disk.
-        if known == 0 || !is_continued {
-            let newer = store.read_ledger(tree).filter(|ledger| ledger.last_number() > known);
-            machine.ledgers.extend(newer.map(|ledger| (tree.clone(), ledger)));
+        let may_read_disk = known == 0 || !is_continued;
+        if may_read_disk
+            && let Some(ledger) = store.read_ledger(tree)
+            && ledger.last_number() > known
+        {
+            machine.ledgers.insert(tree.clone(), ledger);
         }
     }
     machine

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Changes;
-use super::machine::{Cause, ChangeFault, Event, Machine, Revision, RevisionLedger, Stage};
+use super::machine::{Cause, ChangeFault, ChangeInput, Machine, Revision, RevisionLedger, Stage};
 use crate::record::format::is_within;
 use crate::record::state::{ChildState, Moment, STEADY_AFTER};
 use crate::record::view::{Kind, State};
@@ -69,14 +69,15 @@ impl Changes {
                 && !current.has_served()
                 && self.serving_processes(tree, current).await.is_some()
             {
-                self.feed(Event::Recovered { tree: tree.clone(), number: current.number }).await;
+                self.feed(ChangeInput::Recovered { tree: tree.clone(), number: current.number })
+                    .await;
             }
 
             self.review_trials(tree, current.number).await;
 
             let names = self.runtime.variables_as_saved(tree);
             if !names.is_subset(&current.saved_variables) {
-                self.feed(Event::Saved { tree: tree.clone(), names }).await;
+                self.feed(ChangeInput::Saved { tree: tree.clone(), names }).await;
             }
         }
     }
@@ -94,11 +95,13 @@ impl Changes {
         let mut looping = None;
         for child in view.within(tree).filter(|child| is_unproven(child, revision, now)) {
             is_open |= matches!(child.state, State::Starting | State::Up | State::Backoff);
-            looping = looping.or_else(|| is_looping(&child).then(|| child.path.clone()));
+            if looping.is_none() && is_looping(&child) {
+                looping = Some(child.path.clone());
+            }
         }
 
         let Some(path) = looping else { return is_open };
-        self.feed(Event::Looping { tree: tree.to_owned(), number, path }).await;
+        self.feed(ChangeInput::Looping { tree: tree.to_owned(), number, path }).await;
         false
     }
 
@@ -159,7 +162,7 @@ impl Changes {
             if still_serving.is_none() && !is_maturing {
                 self.runtime.wait_for_new_view(version).await;
             } else if still_serving.is_some() && still_serving == serving {
-                return self.feed(Event::Recovered { tree, number }).await;
+                return self.feed(ChangeInput::Recovered { tree, number }).await;
             }
         }
     }
@@ -196,6 +199,6 @@ impl Changes {
             }
             generations.push(child.generation);
         }
-        Some(generations).filter(|generations| !generations.is_empty())
+        if generations.is_empty() { None } else { Some(generations) }
     }
 }

@@ -204,10 +204,10 @@ impl Store {
     }
 
     pub(super) fn read_machine(&self) -> Machine {
-        let read = |(durable, run): (&Durable, &PathBuf)| {
-            durable.read_copy(&Data::Changes, &run.join(MACHINE))
+        let (Some(durable), Some(run)) = (&self.durable, &self.run) else {
+            return Machine::default();
         };
-        self.durable.as_ref().zip(self.run.as_ref()).and_then(read).unwrap_or_default()
+        durable.read_copy(&Data::Changes, &run.join(MACHINE)).unwrap_or_default()
     }
 
     /// Reads the revisions of a tree from the state directory. It blocks on the file system.
@@ -259,7 +259,7 @@ impl Store {
         snapshots: Vec<Snapshot>,
     ) -> Vec<(String, String)> {
         let Some(durable) = &self.durable else { return Vec::new() };
-        let is_news = |tree: &str, ledger: &RevisionLedger| {
+        let should_report = |tree: &str, ledger: &RevisionLedger| {
             self.error(tree).is_none()
                 || before.ledgers.get(tree).map(RevisionLedger::last_number)
                     != Some(ledger.last_number())
@@ -267,7 +267,7 @@ impl Store {
         let changed =
             machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new));
         let changed: Vec<_> =
-            changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
+            changed.map(|(tree, ledger)| (tree, ledger, should_report(tree, ledger))).collect();
 
         self.write_run_state(durable, machine, &snapshots);
         for (tree, ledger, _) in &changed {
@@ -275,11 +275,14 @@ impl Store {
         }
         drop(snapshots);
 
-        let mut news = Vec::new();
-        for (tree, _, is_news) in changed {
+        let mut errors = Vec::new();
+        for (tree, _, should_report) in changed {
             let unsynced = durable.synced(Data::Revisions(tree.clone())).await.err();
-            let error = unsynced.or_else(|| self.error(tree)).filter(|_| is_news);
-            news.extend(error.map(|text| (tree.clone(), text)));
+            if let Some(text) = unsynced.or_else(|| self.error(tree))
+                && should_report
+            {
+                errors.push((tree.clone(), text));
+            }
         }
 
         for (tree, ledger) in
@@ -287,7 +290,7 @@ impl Store {
         {
             self.delete_tree(durable, tree, ledger).await;
         }
-        news
+        errors
     }
 
     /// Hands the revisions of the running trees to the writer, because the previous daemon may not
@@ -320,8 +323,13 @@ impl Store {
         for identity in &named {
             let file = snapshot_file(&directory, identity);
             let bytes = new.get(identity).and_then(|snapshot| encode(&snapshot.without_secrets()));
-            let submit = if bytes.is_some() { Durable::put } else { Durable::adopt };
-            submit(durable, data.clone(), file, self.recoverable(tree, identity, bytes));
+            let is_new = bytes.is_some();
+            let content = self.recoverable(tree, identity, bytes);
+            if is_new {
+                durable.put(data.clone(), file, content);
+            } else {
+                durable.adopt(data.clone(), file, content);
+            }
         }
 
         // The index comes last, so that a power cut never leaves it naming files that are not there

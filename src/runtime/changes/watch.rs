@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
-use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
+use super::machine::{Cause, ChangeFault, ChangeInput, ChangeResult, Machine, Subject};
 use super::{Changes, Update};
 use crate::record::Line;
 use crate::record::events::kinds::EventKind;
@@ -95,8 +95,14 @@ impl Changes {
         spawn(async move {
             let tree = watch.reload.forecast.tree.clone();
             let subject = watch.subject;
-            let is_first_start = matches!(subject, Subject::Revision(number)
-                if changes.revisions.stored().revision(&tree, number).is_some_and(|it| it.configuration.cause == Cause::Run));
+            let is_first_start = match subject {
+                Subject::Revision(number) => changes
+                    .revisions
+                    .stored()
+                    .revision(&tree, number)
+                    .is_some_and(|it| it.configuration.cause == Cause::Run),
+                Subject::Change(_) => false,
+            };
             let verdict = if is_first_start {
                 changes.watch_first_start(&tree, subject).await
             } else {
@@ -104,7 +110,7 @@ impl Changes {
             };
 
             if let Some(verdict) = verdict {
-                changes.feed(Event::Observed { tree, subject, verdict }).await;
+                changes.feed(ChangeInput::Observed { tree, subject, verdict }).await;
             }
         });
     }
@@ -112,15 +118,14 @@ impl Changes {
     /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not
     /// adopted. A standby node finishes a deploy at once, so these services were killed with
     /// the lease before they had proved themselves.
-    pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<Event> {
+    pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<ChangeInput> {
         let mut events = Vec::new();
         for plan in self.runtime.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
             let tree = plan.tree.id.to_string();
-            let Some(ledger) =
-                machine.ledgers.get(&tree).filter(|_| self.runtime.groups.epoch(&tree) == 0)
-            else {
+            let Some(ledger) = machine.ledgers.get(&tree) else { continue };
+            if self.runtime.groups.epoch(&tree) != 0 {
                 continue;
-            };
+            }
             let why = format!(
                 "the daemon was replaced during the deploy, and {tree} did not run here afterwards"
             );
@@ -128,7 +133,7 @@ impl Changes {
             for revision in ledger.revisions.iter().filter(|revision| revision.is_under_way()) {
                 if !matches!(revision.configuration.cause, Cause::Run | Cause::Found) {
                     let subject = Subject::Revision(revision.number);
-                    events.push(Event::Observed {
+                    events.push(ChangeInput::Observed {
                         tree: tree.clone(),
                         subject,
                         verdict: Err(fault.clone()),
@@ -163,7 +168,9 @@ impl Changes {
 
         let mut judge =
             Judge::new(goal, if done.is_some() { Phase::Switching } else { Phase::Unanswered });
-        if let (Subject::Revision(number), None) = (watch.subject, done) {
+        if let Subject::Revision(number) = watch.subject
+            && done.is_none()
+        {
             include(&mut judge, self.started_by_revision(&forecast.tree, number));
         }
         judge
@@ -223,7 +230,8 @@ impl Changes {
         let mut has_run = false;
         let earlier_roll = self.cancelled_roll(tree);
         loop {
-            if std::mem::take(&mut needs_unfinished) || judge.phase == Phase::Unanswered {
+            if needs_unfinished || judge.phase == Phase::Unanswered {
+                needs_unfinished = false;
                 let Some(paths) = self.runtime.unfinished_paths(tree).await else {
                     return interrupted("the daemon is stopping");
                 };
@@ -271,25 +279,21 @@ impl Changes {
                         continue;
                     }
 
-                    match self.runtime.finish_port_check(ports, &judge.goal, tree).await {
-                        Ok(doubts) => {
-                            for port in &doubts {
-                                self.notify_followers(tree, subject, || {
-                                    Update::Event(port.notice())
-                                });
+                    let doubts =
+                        match self.runtime.finish_port_check(ports, &judge.goal, tree).await {
+                            Ok(doubts) => doubts,
+                            Err((path, why)) => {
+                                let history = why.clone();
+                                return Some(Err(ChangeFault::NotUp { history, why, path }));
                             }
-                        }
-                        Err((path, why)) => {
-                            return Some(Err(ChangeFault::NotUp {
-                                history: why.clone(),
-                                why,
-                                path,
-                            }));
-                        }
+                        };
+                    for port in &doubts {
+                        self.notify_followers(tree, subject, || Update::Event(port.notice()));
                     }
-                    return Some(
-                        root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err),
-                    );
+                    return match root.as_ref().and_then(tree_down) {
+                        Some(fault) if !is_group => Some(Err(fault)),
+                        _ => Some(Ok(())),
+                    };
                 }
             };
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::KEPT;
 use super::{
-    Candidate, Cause, ChangeFault, ChangeResult, Configuration, Effect, Event, KEPT_REMOVED,
+    Candidate, Cause, ChangeFault, ChangeInput, ChangeResult, Configuration, Effect, KEPT_REMOVED,
     Machine, Order, Origin, Phase, Stage, Subject,
 };
 
@@ -77,7 +77,7 @@ fn timed_out() -> ChangeFault {
 }
 
 impl World {
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: ChangeInput) {
         for effect in self.machine.step(event) {
             match effect {
                 Effect::Check(_) | Effect::Prepare(_) | Effect::Commit(_) => {
@@ -105,7 +105,7 @@ impl World {
         if self.machine.changes.len() < 8 {
             self.unfinished.insert(self.machine.next_id());
             let timeout = (flags & 2 != 0).then_some(1000);
-            self.step(Event::Submit(Order {
+            self.step(ChangeInput::Submit(Order {
                 rollback: flags & 1 != 0,
                 timeout,
                 ..Order::default()
@@ -123,7 +123,7 @@ impl World {
                     Configuration { identity: String::new(), ..release(0) },
                 ));
                 let fault = ChangeFault::Refused { code: 1, error: String::new() };
-                self.step(Event::Refused { id, fault, invalid });
+                self.step(ChangeInput::Refused { id, fault, invalid });
             }
             Some(Effect::Check(id)) => {
                 let wanted = (tree.to_owned(), (choice != 0).then(|| release(choice % 4)));
@@ -136,15 +136,15 @@ impl World {
                     Candidate::Configure { configuration, differs, retries: choice >= 16 }
                 });
                 self.planned = Some((tree.clone(), next));
-                self.step(Event::Checked { id, trees: vec![(tree, candidate)] });
+                self.step(ChangeInput::Checked { id, trees: vec![(tree, candidate)] });
             }
-            Some(Effect::Prepare(id)) => self.step(Event::Prepared { id }),
+            Some(Effect::Prepare(id)) => self.step(ChangeInput::Prepared { id }),
             Some(Effect::Commit(id)) => {
                 let Some((tree, next)) = self.planned.take() else { return };
                 self.running.remove(&tree);
                 self.running.extend(next.map(|next| (tree.clone(), next)));
-                self.step(Event::Switched { id, tree });
-                self.step(Event::Committed { id });
+                self.step(ChangeInput::Switched { id, tree });
+                self.step(ChangeInput::Committed { id });
             }
             _ => {}
         }
@@ -177,14 +177,18 @@ impl World {
             self.machine.ledgers.get(tree).and_then(|it| it.in_effect).map(Subject::Revision),
         );
         for subject in subjects {
-            self.step(Event::Observed { tree: tree.to_owned(), subject, verdict: verdict.clone() });
+            self.step(ChangeInput::Observed {
+                tree: tree.to_owned(),
+                subject,
+                verdict: verdict.clone(),
+            });
         }
     }
 
     fn expire(&mut self, index: u8) {
         let mut timed = self.machine.changes.iter().filter(|change| change.order.timeout.is_some());
         if let Some(id) = timed.nth(usize::from(index % 4)).map(|change| change.id) {
-            self.step(Event::Expired { id, fault: timed_out() });
+            self.step(ChangeInput::Expired { id, fault: timed_out() });
         }
     }
 
@@ -199,7 +203,7 @@ impl World {
         let cause = if is_cold { Cause::Run } else { Cause::Found };
         let found = |configuration| Configuration { cause, source: None, ..configuration };
         let trees = self.running.clone().into_iter().map(|(tree, it)| (tree, found(it))).collect();
-        self.step(Event::Started { trees, origin: Origin::default(), is_cold });
+        self.step(ChangeInput::Started { trees, origin: Origin::default(), is_cold });
     }
 
     /// Checks that the ledgers name what runs, and that their size is bounded.

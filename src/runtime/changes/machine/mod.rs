@@ -145,7 +145,7 @@ pub(crate) enum Subject {
 
 /// An input of the machine.
 #[derive(Clone, Debug)]
-pub(crate) enum Event {
+pub(crate) enum ChangeInput {
     /// A daemon has started with these trees. `is_cold` is false if it continues the configuration
     /// of an earlier daemon.
     Started {
@@ -298,13 +298,13 @@ impl Machine {
     }
 
     /// Handles an event. An event that no longer applies is ignored.
-    pub(crate) fn step(&mut self, event: Event) -> Vec<Effect> {
+    pub(crate) fn step(&mut self, event: ChangeInput) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Started { trees, origin, is_cold } => {
+            ChangeInput::Started { trees, origin, is_cold } => {
                 self.start(trees, &origin, is_cold, &mut effects)
             }
-            Event::Recalled { tree, ledger } => {
+            ChangeInput::Recalled { tree, ledger } => {
                 self.ledgers.insert(tree.clone(), ledger);
                 self.close(
                     &tree,
@@ -313,40 +313,38 @@ impl Machine {
                 );
                 self.put_into_effect(&tree, None);
             }
-            Event::Submit(order) => {
-                effects.extend(order.timeout.map(|_| Effect::Arm(self.next_id())));
+            ChangeInput::Submit(order) => {
+                if order.timeout.is_some() {
+                    effects.push(Effect::Arm(self.next_id()));
+                }
                 let change = self.new_change(order, None);
                 self.changes.push(change);
             }
-            Event::Checked { id, trees } => self.checked(id, trees, &mut effects),
-            Event::Rehashed { tree, number, identity } => {
+            ChangeInput::Checked { id, trees } => self.checked(id, trees, &mut effects),
+            ChangeInput::Rehashed { tree, number, identity } => {
                 if let Some(revision) =
                     self.revision_mut(&tree, number).filter(|it| it.stage == Stage::Preparing)
                 {
                     revision.configuration.identity = identity;
                 }
             }
-            Event::Built { tree, step, build } => {
+            ChangeInput::Built { tree, step, build } => {
                 if let Some(ledger) = self.ledgers.get_mut(&tree) {
                     ledger.builds.insert(step, build);
                 }
             }
-            Event::ApplyRefused(tree) => self.note_refused_apply(&tree),
-            Event::Prepared { id } => self.prepared(id, &mut effects),
-            Event::Switched { id, tree } => self.switched(id, &tree),
-            Event::Committed { id } => {
+            ChangeInput::ApplyRefused(tree) => self.note_refused_apply(&tree),
+            ChangeInput::Prepared { id } => self.prepared(id, &mut effects),
+            ChangeInput::Switched { id, tree } => self.switched(id, &tree),
+            ChangeInput::Committed { id } => {
                 if let Some(change) = self.change_in(id, Phase::Committing) {
                     change.phase = Phase::Waiting;
-                    effects.extend(
-                        change
-                            .order
-                            .timeout
-                            .filter(|_| change.reverts.is_some())
-                            .map(|_| Effect::Arm(id)),
-                    );
+                    if change.order.timeout.is_some() && change.reverts.is_some() {
+                        effects.push(Effect::Arm(id));
+                    }
                 }
             }
-            Event::Refused { id, fault, invalid } => {
+            ChangeInput::Refused { id, fault, invalid } => {
                 if let Some((tree, configuration)) = invalid {
                     self.add_part(
                         id,
@@ -356,8 +354,10 @@ impl Machine {
                 }
                 self.refuse(id, &fault, &mut effects);
             }
-            Event::Observed { tree, subject, verdict } => self.observed(&tree, subject, verdict),
-            Event::Recovered { tree, number } => {
+            ChangeInput::Observed { tree, subject, verdict } => {
+                self.observed(&tree, subject, verdict)
+            }
+            ChangeInput::Recovered { tree, number } => {
                 let ledger =
                     self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
@@ -365,22 +365,22 @@ impl Machine {
                     revision.crash_loop = None;
                 }
             }
-            Event::Looping { tree, number, path } => {
+            ChangeInput::Looping { tree, number, path } => {
                 let ledger =
                     self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
                     revision.crash_loop = Some(path);
                 }
             }
-            Event::Saved { tree, names } => {
+            ChangeInput::Saved { tree, names } => {
                 if let Some(revision) =
                     self.ledgers.get_mut(&tree).and_then(|it| it.get_mut(it.in_effect?))
                 {
                     revision.saved_variables.extend(names);
                 }
             }
-            Event::Undoable(undo) => self.undo = Some(undo),
-            Event::Expired { id, fault } => {
+            ChangeInput::Undoable(undo) => self.undo = Some(undo),
+            ChangeInput::Expired { id, fault } => {
                 if let Some(change) = self.change_mut(id) {
                     change.expired = Some(fault.clone());
                     match change.phase {
@@ -503,7 +503,9 @@ impl Machine {
                 reverted: None,
             });
         }
-        if let (Role::Joins(number), true) = (role, has_failed) {
+        if let Role::Joins(number) = role
+            && has_failed
+        {
             self.revert_if_ordered(&tree, number);
         }
     }
@@ -609,10 +611,10 @@ impl Machine {
         });
         let follows = |change: &&Change| change.parts.iter().any(|part| part.follows(tree, number));
         let ordered = self.changes.iter().filter(follows).find(|change| change.order.rollback);
-        let Some(ordered) = ordered.filter(|_| has_failed && !self.is_reverting(tree, number))
-        else {
+        let Some(ordered) = ordered else { return };
+        if !has_failed || self.is_reverting(tree, number) {
             return;
-        };
+        }
         let message = Some("rollback of a failed apply".to_owned());
         let origin = Origin { message, ..ordered.order.origin.clone() };
         let order = Order { origin, timeout: ordered.order.timeout, ..Order::default() };
@@ -626,11 +628,13 @@ impl Machine {
         else {
             return;
         };
-        let was_committing =
-            std::mem::replace(&mut change.phase, Phase::Waiting) == Phase::Committing;
+        let was_committing = change.phase == Phase::Committing;
+        change.phase = Phase::Waiting;
         // A one-shot that was killed because of the timeout has not failed.
-        let fault =
-            change.expired.clone().filter(|_| !was_committing).unwrap_or_else(|| fault.clone());
+        let fault = match &change.expired {
+            Some(expired) if !was_committing => expired.clone(),
+            _ => fault.clone(),
+        };
         change.refusal = Some(fault.clone());
         let mut refused = Vec::new();
         for part in change.parts.iter_mut().filter(|part| !part.is_switched) {
@@ -643,9 +647,12 @@ impl Machine {
             }
             // A verdict may have been ignored during the commit.
             let current = self.ledgers.get(&tree).and_then(RevisionLedger::current);
-            let open =
-                current.filter(|current| was_committing && current.stage == Stage::Switching);
-            effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
+            if let Some(current) = current
+                && was_committing
+                && current.stage == Stage::Switching
+            {
+                effects.push(Effect::Watch(tree.clone(), current.number));
+            }
         }
     }
 
@@ -684,10 +691,11 @@ impl Machine {
             self.changes.clone().into_iter().filter(|change| change.phase == Phase::Waiting)
         {
             let Some(fault) = change.expired else { continue };
-            for part in
-                change.parts.iter().filter(|part| part.verdict.is_none() && change.order.rollback)
-            {
-                if let Some(number) = part.revision() {
+            for part in &change.parts {
+                if change.order.rollback
+                    && part.verdict.is_none()
+                    && let Some(number) = part.revision()
+                {
                     self.conclude(&part.tree, number, Stage::Failed, Err(fault.clone()));
                 }
             }
@@ -730,7 +738,8 @@ impl Machine {
                 |tree: &String| self.ledgers.get(tree).and_then(|ledger| ledger.in_effect);
             if next.reverts.as_ref().is_none_or(|(tree, failed)| in_effect(tree) == Some(*failed)) {
                 next.phase = Phase::Checking;
-                return effects.push(Effect::Check(next.id));
+                effects.push(Effect::Check(next.id));
+                return;
             }
             // A later change has replaced the failed revision, and must not be rolled back in its
             // place.
@@ -804,12 +813,11 @@ impl Machine {
                 let number = ledger.add(configuration, origin.clone());
                 self.put_into_effect(&tree, Some(number));
             }
-            let open = self
-                .ledgers
-                .get(&tree)
-                .and_then(RevisionLedger::current)
-                .filter(|now| now.is_under_way());
-            effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
+            if let Some(current) = self.ledgers.get(&tree).and_then(RevisionLedger::current)
+                && current.is_under_way()
+            {
+                effects.push(Effect::Watch(tree.clone(), current.number));
+            }
         }
 
         let timed =
@@ -840,18 +848,20 @@ impl Machine {
         identity_of: &dyn Fn(&str) -> Option<&'t String>,
         fault: &ChangeFault,
     ) {
-        for part in change.parts.iter().filter(|_| change.phase == Phase::Committing) {
-            let has_taken_effect = match part.role {
-                Role::Creates(number) => {
-                    self.revision(&part.tree, number).is_some_and(|revision| {
-                        identity_of(&part.tree) == Some(&revision.configuration.identity)
-                    })
+        if change.phase == Phase::Committing {
+            for part in &change.parts {
+                let has_taken_effect = match part.role {
+                    Role::Creates(number) => {
+                        self.revision(&part.tree, number).is_some_and(|revision| {
+                            identity_of(&part.tree) == Some(&revision.configuration.identity)
+                        })
+                    }
+                    Role::Removes => identity_of(&part.tree).is_none(),
+                    Role::Joins(_) | Role::Adjusts => true,
+                };
+                if has_taken_effect {
+                    self.switched(change.id, &part.tree);
                 }
-                Role::Removes => identity_of(&part.tree).is_none(),
-                Role::Joins(_) | Role::Adjusts => true,
-            };
-            if has_taken_effect {
-                self.switched(change.id, &part.tree);
             }
         }
 

@@ -62,16 +62,16 @@ fn not_up() -> ChangeFault {
     ChangeFault::NotUp { why: String::new(), history: String::new(), path: String::new() }
 }
 
-fn started(release: &str, is_cold: bool) -> Event {
+fn started(release: &str, is_cold: bool) -> ChangeInput {
     let cause = if is_cold { Cause::Run } else { Cause::Found };
     let trees = vec![(TREE.to_owned(), configuration(release, cause, None))];
-    Event::Started { trees, origin: Origin::default(), is_cold }
+    ChangeInput::Started { trees, origin: Origin::default(), is_cold }
 }
 
 fn live_machine() -> Machine {
     let mut machine = Machine::default();
     machine.step(started("v0", true));
-    machine.step(Event::Observed {
+    machine.step(ChangeInput::Observed {
         tree: TREE.to_owned(),
         subject: Subject::Revision(1),
         verdict: Ok(()),
@@ -130,7 +130,7 @@ impl World {
         self.machine.change(id).expect("an unfinished change").parts[0].role
     }
 
-    fn feed(&mut self, event: Event) {
+    fn feed(&mut self, event: ChangeInput) {
         let before = self.ledger().clone();
         let effects = self.machine.step(event);
 
@@ -211,7 +211,7 @@ impl World {
                 let configuration = self.wanted(id);
                 let differs = configuration.identity != self.running;
                 let candidate = Candidate::Configure { configuration, differs, retries: false };
-                self.feed(Event::Checked { id, trees: vec![(TREE.to_owned(), candidate)] });
+                self.feed(ChangeInput::Checked { id, trees: vec![(TREE.to_owned(), candidate)] });
             }
             Work::Migrate(id) => {
                 let wanted = self.wanted(id);
@@ -226,9 +226,9 @@ impl World {
 
                 let fault = ChangeFault::Refused { code: 1, error: String::new() };
                 if is_due && (wanted.identity == "broken" || self.aborted.contains(&id)) {
-                    self.feed(Event::Refused { id, fault, invalid: None })
+                    self.feed(ChangeInput::Refused { id, fault, invalid: None })
                 } else {
-                    self.feed(Event::Prepared { id })
+                    self.feed(ChangeInput::Prepared { id })
                 }
             }
             Work::Switch(id) => {
@@ -258,9 +258,9 @@ impl World {
                     Role::Adjusts => _ = self.work.insert(Work::Watch(None, id)),
                     Role::Joins(_) | Role::Removes => {}
                 }
-                self.feed(Event::Switched { id, tree: TREE.to_owned() });
+                self.feed(ChangeInput::Switched { id, tree: TREE.to_owned() });
             }
-            Work::ReportCommit(id) => self.feed(Event::Committed { id }),
+            Work::ReportCommit(id) => self.feed(ChangeInput::Committed { id }),
             // A watcher sees whatever runs now, which need not be its own release.
             Work::Watch(number, id) => {
                 let is_healthy = self.is_healthy();
@@ -276,11 +276,11 @@ impl World {
             Work::ReportVerdict(number, id, is_up) => {
                 let subject = number.map_or(Subject::Change(id), Subject::Revision);
                 let verdict = if is_up { Ok(()) } else { Err(not_up()) };
-                self.feed(Event::Observed { tree: TREE.to_owned(), subject, verdict });
+                self.feed(ChangeInput::Observed { tree: TREE.to_owned(), subject, verdict });
             }
             Work::Timer(id) => {
                 (self.timeouts, self.is_disturbed) = (self.timeouts - 1, true);
-                self.feed(Event::Expired { id, fault: ChangeFault::TimedOut(String::new()) });
+                self.feed(ChangeInput::Expired { id, fault: ChangeFault::TimedOut(String::new()) });
             }
         }
     }
@@ -293,7 +293,7 @@ impl World {
         (client.id, client.has_served) =
             (Some(self.machine.next_id()), is_reported && client.release == self.running);
         let order = Order { rollback: client.rollback, timeout: Some(1), ..Order::default() };
-        self.feed(Event::Submit(order));
+        self.feed(ChangeInput::Submit(order));
     }
 
     /// Returns the worlds that the daemon and the clients can reach in one step, and those that a
@@ -416,16 +416,18 @@ fn every_order_of_a_hanging_release_and_a_failing_migration_keeps_the_rules() {
 fn deploy(machine: &mut Machine, configuration: Configuration, verdict: ChangeResult) {
     let id = machine.next_id();
     let tree = || TREE.to_owned();
-    machine.step(Event::Submit(Order::default()));
+    machine.step(ChangeInput::Submit(Order::default()));
     let candidate = Candidate::Configure { configuration, differs: true, retries: false };
-    machine.step(Event::Checked { id, trees: vec![(tree(), candidate)] });
+    machine.step(ChangeInput::Checked { id, trees: vec![(tree(), candidate)] });
     let subject = Subject::Revision(machine.ledgers[TREE].last_number());
-    for event in
-        [Event::Prepared { id }, Event::Switched { id, tree: tree() }, Event::Committed { id }]
-    {
+    for event in [
+        ChangeInput::Prepared { id },
+        ChangeInput::Switched { id, tree: tree() },
+        ChangeInput::Committed { id },
+    ] {
         machine.step(event);
     }
-    machine.step(Event::Observed { tree: tree(), subject, verdict });
+    machine.step(ChangeInput::Observed { tree: tree(), subject, verdict });
 }
 
 #[test]
@@ -474,12 +476,14 @@ fn ledger_after(steps: &str) -> RevisionLedger {
                 configuration(&source.configuration.identity, Cause::Rollback, Some(source.number))
             }
             None if step == "recovers" => {
-                machine
-                    .step(Event::Recovered { tree: TREE.to_owned(), number: ledger.last_number() });
+                machine.step(ChangeInput::Recovered {
+                    tree: TREE.to_owned(),
+                    number: ledger.last_number(),
+                });
                 continue;
             }
             None if step == "refused" => {
-                machine.step(Event::ApplyRefused(TREE.to_owned()));
+                machine.step(ChangeInput::ApplyRefused(TREE.to_owned()));
                 continue;
             }
             None => configuration(step, Cause::Apply, None),
