@@ -134,7 +134,7 @@ impl Attempt {
         let staged = Staged::write(&self.file.with_extension("new"), &self.file, bytes, &access)?;
 
         // The old file stays in place until its replacement is complete.
-        let aside = must_set_aside.then(|| atomic_file::set_aside(&self.file)).transpose()?;
+        let aside = if must_set_aside { Some(atomic_file::set_aside(&self.file)?) } else { None };
         staged.commit().map(|()| aside.map_or(Outcome::Done, Outcome::SetAside))
     }
 }

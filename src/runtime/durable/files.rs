@@ -77,11 +77,9 @@ impl Files {
 
     /// Guards a file that is known already. Returns whether it was known with contents.
     pub(super) fn guard(&mut self, file: &Path) -> bool {
-        self.entries.get_mut(file).is_some_and(|entry| {
-            entry.is_guarded =
-                matches!(entry.content, Content::Bytes(_) | Content::Recoverable { .. });
-            entry.is_guarded
-        })
+        let Some(entry) = self.entries.get_mut(file) else { return false };
+        entry.is_guarded = matches!(entry.content, Content::Bytes(_) | Content::Recoverable { .. });
+        entry.is_guarded
     }
 
     pub(super) fn release(&mut self, data: &Data) {
@@ -165,7 +163,9 @@ impl Files {
             if entry.error.is_none() && entry.need > Some(Need::Presence) {
                 entry.fail(file, timeout);
             }
-            errors.extend(entry.error.clone().map(|error| (entry.data.clone(), error)));
+            if let Some(error) = &entry.error {
+                errors.insert(entry.data.clone(), error.clone());
+            }
         }
         errors
     }
@@ -211,8 +211,10 @@ impl Files {
             Ok(outcome) => outcome,
             Err(error) => {
                 entry.fail(file, &error);
-                // The new contents may be in place without having been synced.
-                entry.need = entry.need.max(is_current.then_some(Need::Write));
+                if is_current {
+                    // The new contents may be in place without having been synced.
+                    entry.need = entry.need.max(Some(Need::Write));
+                }
                 return None;
             }
         };

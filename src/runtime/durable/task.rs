@@ -62,7 +62,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if task.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             task.shared.retry_copies();
             task.shared.files.locked().retry();
-            if std::mem::take(&mut task.doubts_history) {
+            if task.doubts_history {
+                task.doubts_history = false;
                 task.shared.record.check_history_path();
             }
         }
@@ -227,14 +228,16 @@ fn attempt_all(
     let mut directories = BTreeSet::new();
     let mut is_watched = true;
 
-    for attempt in batch.into_iter().take_while(|_| !is_abandoned.load(Ordering::Relaxed)) {
+    for attempt in batch {
+        if is_abandoned.load(Ordering::Relaxed) {
+            break;
+        }
         let result = attempt.run();
         let is_stored =
             attempt.is_guarded && matches!(result, Ok(Outcome::Done | Outcome::SetAside(_)));
-        let directory = attempt.file.parent().filter(|_| is_stored);
-
-        if let Some(directory) =
-            directory.filter(|directory| directories.insert(directory.to_path_buf()))
+        if is_stored
+            && let Some(directory) = attempt.file.parent()
+            && directories.insert(directory.to_path_buf())
         {
             // The file may have been deleted before the watch began.
             is_watched &=

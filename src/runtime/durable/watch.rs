@@ -75,15 +75,14 @@ impl Watcher {
             if event.mask.contains(AddWatchFlags::IN_IGNORED) {
                 directories.remove(&event.wd);
             }
-            changes.push(
-                match directories.get(&event.wd).zip(event.name).map(|(at, name)| at.join(name)) {
-                    Some(file) if event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE) => {
-                        Change::Edited(file)
-                    }
-                    Some(file) => Change::Removed(file),
-                    None => Change::Unknown,
-                },
-            );
+            let file = directories.get(&event.wd).zip(event.name).map(|(at, name)| at.join(name));
+            changes.push(match file {
+                Some(file) if event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE) => {
+                    Change::Edited(file)
+                }
+                Some(file) => Change::Removed(file),
+                None => Change::Unknown,
+            });
         }
         changes
     }

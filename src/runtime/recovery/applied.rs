@@ -214,8 +214,12 @@ impl Applied {
         generation: u64,
         planned: Option<&WorkerPlan>,
     ) -> Option<WorkerPlan> {
-        let outdated = || self.outdated.contains(&(path.to_owned(), generation));
-        self.former.get(path).or_else(|| planned.filter(|_| outdated())).cloned()
+        if let Some(former) = self.former.get(path) {
+            return Some(former.clone());
+        }
+        let planned = planned?;
+        let is_outdated = self.outdated.contains(&(path.to_owned(), generation));
+        is_outdated.then(|| planned.clone())
     }
 
     /// Loads the saved configuration from the run state. Returns `None` if it is missing or
@@ -332,7 +336,9 @@ impl Applied {
     pub(in crate::runtime) fn snapshot(&self, tree: &str) -> Option<Snapshot> {
         let source = self.sources.iter().find(|source| source.id == tree)?;
         let mut seen = self.seen.clone();
-        self.needed.get(tree).inspect(|needed| seen.retain(&|path| needed.contains(path)));
+        if let Some(needed) = self.needed.get(tree) {
+            seen.retain(&|path| needed.contains(path));
+        }
         Some(Snapshot::new(source.clone(), seen))
     }
 
@@ -351,8 +357,11 @@ impl Applied {
 
     /// Finds out which files belong to which tree, and returns the snapshot of each.
     pub(in crate::runtime) fn narrow_snapshots(&mut self) -> Vec<Snapshot> {
-        for source in self.sources.iter().filter(|_| self.sources.len() > 1) {
-            self.needed.insert(source.id.clone(), files_of(source, self.options_as_seen()).paths());
+        if self.sources.len() > 1 {
+            for source in &self.sources {
+                self.needed
+                    .insert(source.id.clone(), files_of(source, self.options_as_seen()).paths());
+            }
         }
         self.sources.iter().filter_map(|source| self.snapshot(&source.id)).collect()
     }
@@ -399,9 +408,11 @@ impl Applied {
     ) -> Options {
         let Snapshot { source, seen, .. } = snapshot;
         let had_overrides = seen.paths().contains(&from_path(&set::layer_of(&source.file)));
-        let overrides =
-            Some(overrides.unwrap_or_default()).filter(|text| had_overrides || !text.is_empty());
-        let set = overrides.map(|text| (source.file.clone(), text)).into_iter().collect();
+        let overrides = overrides.unwrap_or_default();
+        let mut set = BTreeMap::new();
+        if had_overrides || !overrides.is_empty() {
+            set.insert(source.file.clone(), overrides);
+        }
         Options {
             vars: source.vars.clone(),
             files: Files::as_seen(seen.clone()).with(layers(&set)),
@@ -438,9 +449,13 @@ impl Applied {
         let seen = Files::as_seen(self.seen.clone());
         let layer = set::layer_of(file);
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
-        let text =
-            seen.layers(file).into_iter().any(is_it).then(|| seen.read(&layer).ok()).flatten();
-        text.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
+        if seen.layers(file).into_iter().any(is_it)
+            && let Ok(text) = seen.read(&layer)
+        {
+            String::from_utf8_lossy(&text).into_owned()
+        } else {
+            String::new()
+        }
     }
 
     /// Returns the unsaved override layer of a tree file, and the text on disk that it replaces.
@@ -603,7 +618,8 @@ pub(crate) fn erase_secrets(run: &Path) {
 /// Returns the files among those of `options` that a tree is read from.
 fn files_of(source: &Source, options: Options) -> Seen {
     let options = Options { vars: source.vars.clone(), ..options };
-    drop(tree::load(&source.file, &options));
+    // The tree is loaded only to learn which files it reads.
+    let _ = tree::load(&source.file, &options);
     options.files.used()
 }
 

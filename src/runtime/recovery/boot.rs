@@ -128,7 +128,9 @@ impl<'a> NextStart<'a> {
         let mut saved = self.saved.with_variables(tree, &[]);
         for (name, value) in self.variables.get(tree).into_iter().flatten() {
             saved.retain(|(other, _)| other != name);
-            saved.extend(value.clone().map(|value| (name.clone(), value)));
+            if let Some(value) = value {
+                saved.push((name.clone(), value.clone()));
+            }
         }
         overlay(&self.options.vars, saved)
     }

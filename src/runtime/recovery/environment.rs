@@ -183,7 +183,7 @@ fn observe(pid: i32, plan: &WorkerPlan, candidates: &mut [(String, Observed)]) {
 }
 
 fn agreed(values: &BTreeSet<String>) -> Option<&String> {
-    values.first().filter(|_| values.len() == 1)
+    if values.len() == 1 { values.first() } else { None }
 }
 
 /// Returns whether a process has woodward's variables unchanged. It must still run the command of

@@ -52,7 +52,8 @@ impl Handle {
         }
 
         for tree in running.iter().chain(known.unreadable.keys()).filter(|tree| !tree.is_empty()) {
-            let failure = self.saved.check_readable(tree).err().filter(|_| running.contains(tree));
+            let failure =
+                if running.contains(tree) { self.saved.check_readable(tree).err() } else { None };
             let problem =
                 failure.map(|it| format!("{}; {}", it.message, it.hint.unwrap_or_default()));
             self.record
@@ -79,9 +80,10 @@ impl Handle {
     /// Takes over the decisions in the files that the copy in the run state lacks. The services do
     /// not wait for this, because the disk may hang.
     pub(super) async fn catch_up_with_files(self) {
-        let Some(directory) = self.saved.directory.clone().filter(|_| self.saved.is_resumed) else {
+        if !self.saved.is_resumed {
             return;
-        };
+        }
+        let Some(directory) = self.saved.directory.clone() else { return };
 
         for tree in self.running_trees() {
             let in_memory =

@@ -290,7 +290,9 @@ impl Saved {
         let is_stopped = full.state == State::Stopped
             || full.state == State::Done
                 && matches!(full.cause.as_deref(), Some(Cause::Stopped { .. }));
-        if let Some(stop) = known.stop(&full.path).filter(|_| is_stopped) {
+        if let Some(stop) = known.stop(&full.path)
+            && is_stopped
+        {
             let child = Arc::make_mut(full);
             child.wanted = state::Wanted::Down;
             child.set_cause(Some(Cause::Stopped { operator: Some(stop.who.clone()), saved: true }));
@@ -565,7 +567,9 @@ impl Handle {
             Err(_) => (self.saved.directory.as_deref(), removals),
         };
 
-        if let Some(directory) = directory.filter(|_| !local_changes.is_empty()) {
+        if let Some(directory) = directory
+            && !local_changes.is_empty()
+        {
             self.check_listed(directory)?;
             apply_changes(&mut local, local_changes);
             self.write_decisions(directory, tree, &local).await?;

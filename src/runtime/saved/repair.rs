@@ -74,13 +74,19 @@ impl Saved {
     /// loaded. `options` has the other variables. Returns `None` if the saved variables are not
     /// at fault.
     pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
-        let directory = self.directory.as_deref().filter(|_| self.is_used())?;
+        let directory = self.directory.as_deref()?;
+        if !self.is_used() {
+            return None;
+        }
         let tree = tree::load(file, options).ok()?.0.tree.id;
         let fails = |saved: &[(String, String)]| {
             let vars = overlay(&options.vars, saved.to_vec());
             tree::load(file, &Options { vars, ..options.clone() }).is_err()
         };
-        let saved = Some(self.with_variables(&tree, &[])).filter(|saved| fails(saved))?;
+        let saved = self.with_variables(&tree, &[]);
+        if !fails(&saved) {
+            return None;
+        }
         // These values come from the copy in the run state, and `forget` cannot edit the damaged
         // file.
         if let Err(failure) = self.check_readable(&tree) {
@@ -89,10 +95,8 @@ impl Saved {
         let wrong: Vec<_> =
             saved.iter().filter(|one| fails(std::slice::from_ref(one))).cloned().collect();
         // Values that are valid one by one can still be invalid together.
-        let names: Vec<String> = if wrong.is_empty() { saved } else { wrong }
-            .into_iter()
-            .map(|(name, _)| name)
-            .collect();
+        let culprits = if wrong.is_empty() { saved } else { wrong };
+        let names: Vec<String> = culprits.into_iter().map(|(name, _)| name).collect();
         let command = if cfg!(feature = "full") {
             format!(
                 "woodward forget {tree} --var {} --state {}",
@@ -166,13 +170,13 @@ impl Handle {
             let subject = format!("stop/{path}");
             loop {
                 let turn = self.saved.turn.lock().await;
-                let removed = if self.has_saved_stop(path) {
+                if self.has_saved_stop(path) {
                     // The stop has been saved again.
                     break;
-                } else {
-                    self.store_decisions(ChildPath::new(path).tree(), vec![(subject.clone(), None)])
-                        .await
-                };
+                }
+                let removed = self
+                    .store_decisions(ChildPath::new(path).tree(), vec![(subject.clone(), None)])
+                    .await;
                 let Err(failure) = removed else {
                     let who = Who { by: "woodward".to_owned(), text: None };
                     let text = "saved stop removed, because an operator has started it under an older release";

@@ -121,7 +121,8 @@ impl Handle {
             let turn = self.saved.turn.lock().await;
             match store.list(group).await {
                 Ok(entries) => break (turn, entries),
-                Err(why) if !std::mem::replace(&mut is_reported, true) => {
+                Err(why) if !is_reported => {
+                    is_reported = true;
                     let text = format!(
                         "its start waits until the saved stops and variables can be read: {why}"
                     );
@@ -161,7 +162,9 @@ impl Handle {
             }
         }
 
-        self.saved.update(|known| drop(known.shared.insert(group.to_owned(), decisions)));
+        self.saved.update(|known| {
+            known.shared.insert(group.to_owned(), decisions);
+        });
         self.guard_saved();
         self.inbox.post(Input::SavedChanged);
         Ok(())

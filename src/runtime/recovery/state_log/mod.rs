@@ -113,7 +113,8 @@ impl LogOwner {
         // A keeper that is older than PID 1 ran before the container was restarted. A start time of
         // 0 is unknown, because `/proc` may be hidden.
         let same_life = self.keeper.1 == 0 || self.keeper.1 >= clock::started(1);
-        (&self.boot, self.namespace) == (&us.boot, us.namespace)
+        self.boot == us.boot
+            && self.namespace == us.namespace
             && same_life
             && (self.keeper == us.keeper || found)
     }
@@ -153,15 +154,15 @@ impl StateLog {
         found: bool,
     ) -> (StateLog, RestoredState) {
         let path = directory.map(|directory| directory.join("journal"));
-        let writer = LogOwner::current(keeper);
+        let owner = LogOwner::current(keeper);
         let read = path.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), fs::read);
         let exists = !read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        let (remembered, is_whole) = replay_checked(&read.unwrap_or_default(), &writer, found);
+        let (restored, is_whole) = replay_checked(&read.unwrap_or_default(), &owner, found);
         let buffer = Vec::new();
-        let journal = StateLog {
+        let log = StateLog {
             path,
             file: None,
-            owner: writer,
+            owner,
             length: 0,
             rewrite_at: 0,
             reserved_until: 0,
@@ -171,12 +172,15 @@ impl StateLog {
             buffer,
             was_damaged: exists && !is_whole,
         };
-        (journal, remembered)
+        (log, restored)
     }
 
     /// Sets a damaged log aside and reports it. Call this before the first rewrite.
     pub(in crate::runtime) fn report_damage(&self, record: &Record) {
-        let Some(path) = self.path.as_ref().filter(|_| self.was_damaged) else { return };
+        if !self.was_damaged {
+            return;
+        }
+        let Some(path) = &self.path else { return };
         // The intact records stay in place, in case this daemon dies before its first rewrite.
         let aside = atomic_file::name_for_damaged(path);
         let kept =
@@ -222,11 +226,10 @@ impl StateLog {
     /// Reserves disk space for the next records. If that fails, records are still written while
     /// there is free space.
     fn reserve_space(&mut self) {
-        let Some(file) =
-            self.file.as_ref().filter(|_| self.length + RESERVE / 2 > self.reserved_until)
-        else {
+        let Some(file) = &self.file else { return };
+        if self.length + RESERVE / 2 <= self.reserved_until {
             return;
-        };
+        }
         let behind = FallocateFlags::FALLOC_FL_KEEP_SIZE;
         let is_free =
             |length: &u64| fallocate(file, behind, self.length as i64, *length as i64).is_ok();
@@ -316,7 +319,9 @@ impl StateLog {
     pub(in crate::runtime) fn remove(&mut self) {
         // There is nothing left to restore, and a watch that remains would delay the exit of the
         // process.
-        self.watcher.iter().for_each(AbortHandle::abort);
+        if let Some(watcher) = &self.watcher {
+            watcher.abort();
+        }
         self.file = None;
         if let Some(path) = &self.path {
             // A leftover log is ignored, because it belongs to another keeper and none of its
@@ -328,15 +333,17 @@ impl StateLog {
 
 impl Drop for StateLog {
     fn drop(&mut self) {
-        self.watcher.iter().for_each(AbortHandle::abort);
+        if let Some(watcher) = &self.watcher {
+            watcher.abort();
+        }
     }
 }
 
 /// Atomically replaces the log with a new file, and returns that file and its length.
-fn create(path: &Path, writer: &LogOwner, all: &LogRecord) -> io::Result<(File, u64)> {
+fn create(path: &Path, owner: &LogOwner, all: &LogRecord) -> io::Result<(File, u64)> {
     let new = path.with_extension("new");
     let mut bytes = Vec::new();
-    append_record(&mut bytes, writer)?;
+    append_record(&mut bytes, owner)?;
     append_record(&mut bytes, all)?;
     let file = atomic_file::replace_unsynced_via(&new, path, &bytes, atomic_file::ORDINARY)?;
     Ok((file, bytes.len() as u64))
@@ -373,22 +380,22 @@ fn replay(bytes: &[u8], us: &LogOwner, found: bool) -> RestoredState {
 
 /// Also returns whether nothing of value was left unread. The log of another run has no value.
 fn replay_checked(bytes: &[u8], us: &LogOwner, found: bool) -> (RestoredState, bool) {
-    let mut remembered = RestoredState::default();
+    let mut restored = RestoredState::default();
     let mut bodies = intact_records(bytes);
     let header = bodies.next().unwrap_or_default();
     match serde_json::from_slice::<LogOwner>(header) {
-        Ok(writer) if writer.is_valid_for(us, found) => {}
-        writer => return (remembered, writer.is_ok() || !found),
+        Ok(owner) if owner.is_valid_for(us, found) => {}
+        owner => return (restored, owner.is_ok() || !found),
     }
 
     let mut length = HEADER_SIZE + header.len();
     for body in bodies {
         let Ok(entry) = serde_json::from_slice(body) else { break };
-        remembered.apply(entry);
+        restored.apply(entry);
         length += HEADER_SIZE + body.len();
     }
 
-    (remembered, length == bytes.len())
+    (restored, length == bytes.len())
 }
 
 impl RestoredState {
@@ -448,38 +455,37 @@ mod tests {
     #[test]
     fn the_next_daemon_reads_what_was_written() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, nothing) = open(directory.path(), us(), false);
+        let (mut log, nothing) = open(directory.path(), us(), false);
         assert_eq!(nothing, RestoredState::default());
-        journal.rewrite(&entry(1)).unwrap();
-        (2..=7).for_each(|n| journal.write(&entry(n)).unwrap());
-        journal
-            .write(&LogRecord { generation: 8, gone: vec!["t/0".into()], ..LogRecord::default() })
+        log.rewrite(&entry(1)).unwrap();
+        (2..=7).for_each(|n| log.write(&entry(n)).unwrap());
+        log.write(&LogRecord { generation: 8, gone: vec!["t/0".into()], ..LogRecord::default() })
             .unwrap();
         let (_, found) = open(directory.path(), us(), false);
         assert_eq!(found.generation, 8);
         let paths: Vec<_> =
             found.paths.values().map(|path| (path.path.as_str(), path.generation)).collect();
         assert_eq!(paths, [("t/1", 7), ("t/2", 5)]);
-        assert_eq!(journal.read_back(), found);
-        journal.remove();
+        assert_eq!(log.read_back(), found);
+        log.remove();
         assert_eq!(open(directory.path(), us(), true).1, RestoredState::default());
     }
 
     #[test]
     fn a_torn_tail_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
         let whole = fs::metadata(directory.path().join("journal")).unwrap().len() as usize;
-        journal.write(&entry(2)).unwrap();
+        log.write(&entry(2)).unwrap();
         let bytes = fs::read(directory.path().join("journal")).unwrap();
         for cut in whole..bytes.len() {
-            assert_eq!(replay(&bytes[..cut], &journal.owner, false).generation, 1);
+            assert_eq!(replay(&bytes[..cut], &log.owner, false).generation, 1);
             let mut damaged = bytes.clone();
             damaged[cut] ^= 1;
-            assert!(replay(&damaged, &journal.owner, false).generation <= 2);
+            assert!(replay(&damaged, &log.owner, false).generation <= 2);
             assert_ne!(
-                replay(&damaged, &journal.owner, false).paths.get("t/2").map(|p| p.generation),
+                replay(&damaged, &log.owner, false).paths.get("t/2").map(|p| p.generation),
                 Some(2)
             );
         }
@@ -488,12 +494,12 @@ mod tests {
     #[test]
     fn another_boots_log_is_ignored_and_another_keepers_needs_running_processes() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
         assert_eq!(open(directory.path(), 1, false).1, RestoredState::default());
         assert_eq!(open(directory.path(), 1, true).1.generation, 1);
-        journal.owner.boot = "another".to_owned();
-        journal.rewrite(&entry(1)).unwrap();
+        log.owner.boot = "another".to_owned();
+        log.rewrite(&entry(1)).unwrap();
         assert_eq!(open(directory.path(), us(), true).1, RestoredState::default());
     }
 
@@ -502,15 +508,15 @@ mod tests {
     #[test]
     fn the_log_of_a_keeper_older_than_pid_1_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
+        let (mut log, _) = open(directory.path(), us(), false);
         let first = clock::started(1);
-        let us = LogOwner { keeper: (1, first + 1), ..journal.owner.clone() };
+        let us = LogOwner { keeper: (1, first + 1), ..log.owner.clone() };
         for (began, heard) in
             [(first + 1, true), (first, true), (first.wrapping_sub(1), first == 0)]
         {
-            journal.owner.keeper = (1, began);
+            log.owner.keeper = (1, began);
             assert_eq!(
-                journal.owner.is_valid_for(&us, true),
+                log.owner.is_valid_for(&us, true),
                 heard,
                 "{began}, the first process: {first}"
             );
@@ -522,60 +528,59 @@ mod tests {
     #[test]
     fn a_full_disk_is_reported_once_and_the_log_is_rewritten_later() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
-        journal.file = Some(File::options().write(true).open("/dev/full").unwrap());
-        journal.write(&entry(2)).unwrap_err();
-        journal.write(&entry(3)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
+        log.file = Some(File::options().write(true).open("/dev/full").unwrap());
+        log.write(&entry(2)).unwrap_err();
+        log.write(&entry(3)).unwrap();
         // Move the failure into the future, because a slow test could outlast the retry delay.
-        *journal.failed_at.as_mut().unwrap() = clock::now() + Duration::from_secs(60);
-        assert!(!journal.needs_rewrite());
-        journal.failed_at = Some(Time(0));
-        assert!(journal.needs_rewrite());
-        assert!(journal.rewrite(&entry(4)).unwrap());
-        assert!(!journal.rewrite(&entry(5)).unwrap());
-        assert_eq!(journal.read_back().generation, 5);
+        *log.failed_at.as_mut().unwrap() = clock::now() + Duration::from_secs(60);
+        assert!(!log.needs_rewrite());
+        log.failed_at = Some(Time(0));
+        assert!(log.needs_rewrite());
+        assert!(log.rewrite(&entry(4)).unwrap());
+        assert!(!log.rewrite(&entry(5)).unwrap());
+        assert_eq!(log.read_back().generation, 5);
     }
 
     #[test]
     fn disk_space_is_always_reserved_for_the_next_records() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
         // `blocks` counts units of 512 bytes.
-        let room =
-            |journal: &StateLog| 512 * journal.file.as_ref().unwrap().metadata().unwrap().blocks();
-        while journal.length < 2 * RESERVE {
-            assert!(room(&journal) >= journal.length + RESERVE / 2, "{}", journal.length);
-            journal.write(&entry(2)).unwrap();
+        let room = |log: &StateLog| 512 * log.file.as_ref().unwrap().metadata().unwrap().blocks();
+        while log.length < 2 * RESERVE {
+            assert!(room(&log) >= log.length + RESERVE / 2, "{}", log.length);
+            log.write(&entry(2)).unwrap();
         }
     }
 
     #[test]
     fn the_old_log_stays_in_use_if_a_rewrite_fails() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
         // A directory with this name makes the rewrite fail.
         fs::create_dir(directory.path().join("journal.new")).unwrap();
-        assert!(!journal.rewrite(&entry(2)).unwrap());
-        journal.write(&entry(3)).unwrap();
-        assert!(!journal.has_failed());
-        assert_eq!(journal.read_back().generation, 3);
+        assert!(!log.rewrite(&entry(2)).unwrap());
+        log.write(&entry(3)).unwrap();
+        assert!(!log.has_failed());
+        assert_eq!(log.read_back().generation, 3);
     }
 
     #[test]
     fn a_log_that_has_grown_is_compacted() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut journal, _) = open(directory.path(), us(), false);
-        journal.rewrite(&entry(1)).unwrap();
+        let (mut log, _) = open(directory.path(), us(), false);
+        log.rewrite(&entry(1)).unwrap();
         let mut n = 1;
-        while !journal.needs_rewrite() {
+        while !log.needs_rewrite() {
             n += 1;
-            journal.write(&entry(n)).unwrap();
+            log.write(&entry(n)).unwrap();
         }
-        assert!(journal.length > MIN_REWRITE_SIZE && journal.length < MIN_REWRITE_SIZE + 1000);
-        journal.rewrite(&entry(n)).unwrap();
-        assert!(!journal.needs_rewrite() && journal.length < 1000);
+        assert!(log.length > MIN_REWRITE_SIZE && log.length < MIN_REWRITE_SIZE + 1000);
+        log.rewrite(&entry(n)).unwrap();
+        assert!(!log.needs_rewrite() && log.length < 1000);
     }
 }
