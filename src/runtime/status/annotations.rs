@@ -207,7 +207,9 @@ impl Annotations {
         let Some(cause) = cause else {
             // A stop request can reach a supervisor that is giving up, and its failure still
             // explains the end.
-            if let (What::Ended { .. }, Some(cause)) = (fact.what, self.gave_up(path).cloned()) {
+            if let What::Ended { .. } = fact.what
+                && let Some(cause) = self.gave_up(path).cloned()
+            {
                 self.pass_failure_up(path, fact, &cause);
             }
             if matches!(fact.what, What::Ended { .. } | What::Starting) {
@@ -254,8 +256,12 @@ impl Annotations {
             worked.saturating_sub(now.since(came_back)).min(came_back.since(went_down));
         let has_other_cause = matches!(annotation.cause.as_deref(), Some(Cause::Unhealthy { .. }))
             || missing_for.is_zero() && worked_before_return >= PROBLEM_AFTER;
-        let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
-        let is_own = worked_alone >= if is_bug { STEADY_AFTER } else { PROBLEM_AFTER }
+        let is_bug = match annotation.cause.as_deref() {
+            Some(Cause::Killed { signal }) => BUG_SIGNALS.contains(signal),
+            _ => false,
+        };
+        let required = if is_bug { STEADY_AFTER } else { PROBLEM_AFTER };
+        let is_own = worked_alone >= required
             || annotation.failed_by_itself_at.is_some_and(|at| now.since(at) < missing_for);
         // A lost connection can trigger a bug. That belongs to the dependency's problem, if there
         // is one.
@@ -385,8 +391,10 @@ impl Annotations {
 
         // A job reports its lost run itself, and the stop of an external child stops nothing.
         let is_job = known.extras.worker.is_some_and(|plan| plan.schedule.is_some());
-        if let Some(failed) =
-            failed.filter(|failed| failed != path && !is_job && !known.extras.is_external)
+        if let Some(failed) = failed
+            && failed != path
+            && !is_job
+            && !known.extras.is_external
         {
             self.siblings.add(path, StoppedFor { failed, since: known.now });
             self.changed.push(path.into());
@@ -441,7 +449,8 @@ impl Annotations {
     /// Returns the paths whose rows have changed since the last call without a fact of their own.
     pub(in crate::runtime) fn take_stale(&mut self, engine: &Engine) -> Vec<Box<str>> {
         // A repair must show before the next start, or the wait for it would count as a crash loop.
-        if std::mem::take(&mut self.has_new_plan) {
+        if self.has_new_plan {
+            self.has_new_plan = false;
             let failed =
                 self.by_path.iter().filter(|(_, annotation)| annotation.failed_at.is_some());
             for path in failed.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
@@ -694,7 +703,7 @@ impl Annotations {
             },
         };
 
-        if let Some(supervisor) = parent(path).filter(|_| gives_up) {
+        if gives_up && let Some(supervisor) = parent(path) {
             self.set_cause(supervisor, Some(cause.clone()));
         }
 

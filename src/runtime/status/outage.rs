@@ -144,8 +144,8 @@ impl FailedRuns {
         let is_hang = matches!(end, RunEnd::Hang(_));
         let is_failure = end != RunEnd::Harmless;
 
-        let has_worked =
-            worked >= if is_failure { self.uptime_to_forget() } else { self.uptime_to_outlive() };
+        let required = if is_failure { self.uptime_to_forget() } else { self.uptime_to_outlive() };
+        let has_worked = worked >= required;
         let earlier = if has_worked { FailedRuns::default() } else { self };
         let is_short = is_failure && worked < PROBLEM_AFTER;
         let lost = if is_short { length } else { length - worked };

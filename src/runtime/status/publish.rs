@@ -247,9 +247,9 @@ impl Publisher {
         self.view.store(Arc::new(CompactView::new(version, started, chunks, self.index.clone())));
         self.publication.behind.store(false, Ordering::Relaxed);
         self.publication.next.notify_waiters();
-        self.pending_offset
-            .take()
-            .inspect(|ahead| self.clock_offset.store(*ahead, Ordering::Relaxed));
+        if let Some(ahead) = self.pending_offset.take() {
+            self.clock_offset.store(ahead, Ordering::Relaxed);
+        }
     }
 
     /// Rebuilds the chunks in the engine's order, reusing the existing rows.

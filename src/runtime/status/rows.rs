@@ -8,13 +8,14 @@ use woodward_engine::{Engine, Exit, Reason, spec};
 
 use super::annotations::{Annotation, Annotations};
 use super::compact_view::{CompactRow, PlainRow};
+use crate::plan::external::External;
 use crate::record::events::fact::{probe, strategy};
 use crate::record::events::typed::CauseAndIntent;
 use crate::record::format::{exit, rfc3339};
 use crate::record::state::{Cause, ChildState, Moment, Wanted};
 use crate::record::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use crate::runtime::Who;
-use crate::runtime::plans::table::WorkerTable;
+use crate::runtime::plans::table::{WorkerEntry, WorkerTable};
 use crate::runtime::probes::readiness::with_last_result;
 
 /// The details of a running generation that the engine does not know.
@@ -41,6 +42,26 @@ impl RuntimeDetails {
     /// Returns whether there is no status text, health record or dropped output to show.
     fn fits_plain_row(&self) -> bool {
         self.status.is_none() && self.health.is_none() && self.dropped == 0
+    }
+
+    /// Returns what an external child is waiting for, or why its state is unknown while it is up.
+    fn take_external_obstacle(
+        &mut self,
+        state: State,
+        external: &External,
+        hide: impl Fn(&str) -> String,
+    ) -> Option<Cause> {
+        match (state, &external.device) {
+            (State::Starting, Some(device)) if self.probe_failure.is_some() => {
+                Some(Cause::DeviceMissing { device: hide(device), is_mount: false })
+            }
+            (State::Starting, None) if self.provider_stopped => Some(Cause::ExternalStopped),
+            (State::Starting, None) => Some(Cause::ExternalDown),
+            (State::Up, _) => {
+                self.unobserved.take().map(|why| Cause::ExternalUnknown { detail: why.into() })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -81,13 +102,7 @@ impl Annotations {
             None => table.supervisor_budget(&path),
         };
 
-        let kind = match worker {
-            None => Kind::Supervisor,
-            Some(worker) if worker.plan.task => Kind::Task,
-            Some(worker) if worker.plan.unit.is_some() => Kind::Unit,
-            Some(worker) if worker.plan.oneshot => Kind::Oneshot,
-            Some(_) => Kind::Service,
-        };
+        let kind = kind_of(worker);
         // The proxy of a unit keeps running while the unit is stopped, and has a status text only
         // then.
         let is_unit_stopped =
@@ -102,11 +117,10 @@ impl Annotations {
         let external = worker.and_then(|worker| worker.plan.external());
         let condition = || condition.map(probe).or_else(|| external?.condition());
         if external.is_some() && running.status.is_none() {
-            let watched = condition().filter(|_| state != State::Starting);
-            running.status =
-                Some(watched.map_or("external".to_owned(), |what| {
-                    hide(&path, &format!("external: {what}"))
-                }));
+            running.status = Some(match condition() {
+                Some(what) if state != State::Starting => hide(&path, &format!("external: {what}")),
+                _ => "external".to_owned(),
+            });
         }
         let mount = running
             .awaited_mount
@@ -181,22 +195,16 @@ impl Annotations {
                 .map(|cause| cause.describe(is_success && row.exit != Some(Exit::Code(0)))),
         };
 
-        let obstacle = match (state, external.map(|external| &external.device)) {
-            (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
-            (State::Starting, None) => {
-                mount.clone().map(|(device, _)| Cause::DeviceMissing { device, is_mount: true })
-            }
-            (State::Starting, Some(Some(device))) => running
-                .probe_failure
-                .map(|_| Cause::DeviceMissing { device: hide(&path, device), is_mount: false }),
-            (State::Starting, Some(None)) if running.provider_stopped => {
-                Some(Cause::ExternalStopped)
-            }
-            (State::Starting, Some(None)) => Some(Cause::ExternalDown),
-            (State::Up, Some(_)) => {
-                running.unobserved.map(|why| Cause::ExternalUnknown { detail: why.into() })
-            }
-            _ => None,
+        let obstacle = if state == State::Waiting {
+            waits_for.clone().map(|path| Cause::WaitingFor { path })
+        } else if let Some(external) = external {
+            running.take_external_obstacle(state, external, |text| hide(&path, text))
+        } else if state == State::Starting
+            && let Some((point, _)) = &mount
+        {
+            Some(Cause::DeviceMissing { device: point.clone(), is_mount: true })
+        } else {
+            None
         };
         let earlier_cause =
             if state == State::Waiting { change.clone().map(Box::new) } else { None };
@@ -226,11 +234,11 @@ impl Annotations {
             order: budget
                 .filter(|budget| budget.by_dependencies)
                 .map(|_| "dependencies".to_owned()),
-            limit: budget.map(|a| Limit {
+            limit: budget.map(|budget| Limit {
                 used: row.used,
-                intensity: a.intensity,
-                period: a.period,
-                exhausted: Some(exhausted(a.exhausted)),
+                intensity: budget.intensity,
+                period: budget.period,
+                exhausted: Some(exhausted(budget.exhausted)),
             }),
             waits_for,
             dropped_lines: running.dropped,
@@ -265,6 +273,16 @@ impl Annotations {
     }
 }
 
+fn kind_of(worker: Option<&WorkerEntry>) -> Kind {
+    match worker {
+        None => Kind::Supervisor,
+        Some(worker) if worker.plan.task => Kind::Task,
+        Some(worker) if worker.plan.unit.is_some() => Kind::Unit,
+        Some(worker) if worker.plan.oneshot => Kind::Oneshot,
+        Some(_) => Kind::Service,
+    }
+}
+
 fn shown_state(row: &view::Row, path: &str, is_task: bool) -> State {
     match state(row.state) {
         State::Stopped if is_task && has_completed(row) => State::Done,
@@ -289,10 +307,14 @@ fn standing(
         && table.has_completed(row)
         && matches!(cause, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
 
-    CauseAndIntent {
-        cause,
-        wanted: is_down.then_some(Wanted::Down).or(is_success.then_some(Wanted::Completed)),
-    }
+    let wanted = if is_down {
+        Some(Wanted::Down)
+    } else if is_success {
+        Some(Wanted::Completed)
+    } else {
+        None
+    };
+    CauseAndIntent { cause, wanted }
 }
 
 fn is_stopped_by_operator(row: &view::Row, state: State) -> bool {

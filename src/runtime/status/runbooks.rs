@@ -40,7 +40,9 @@ pub(in crate::runtime) fn find<'a>(
     for row in view.rows() {
         if is_pool(&row) {
             let template = links.iter().find(|(path, _)| parent(path) == Some(row.path.as_str()));
-            templates.extend(template.map(|(_, link)| (row.path.clone(), link.clone())));
+            if let Some((_, link)) = template {
+                templates.insert(row.path.clone(), link.clone());
+            }
         } else if let Some(link) = parent(&row.path).and_then(|above| templates.get(above)) {
             links.insert(row.path.clone(), link.clone());
         }

@@ -168,8 +168,9 @@ impl Uptimes {
             match &child.kind {
                 Kind::Supervisor(below) => self.collect(&own_path(), below),
                 Kind::Worker(worker) => {
-                    let declared = worker.limit.as_ref().and_then(|limit| limit.min_uptime);
-                    self.declared.extend(declared.map(|uptime| (own_path(), uptime)));
+                    if let Some(uptime) = worker.limit.as_ref().and_then(|limit| limit.min_uptime) {
+                        self.declared.insert(own_path(), uptime);
+                    }
                 }
             }
         }
@@ -190,7 +191,8 @@ impl Uptimes {
         let is_otp = || parent(path).is_some_and(|above| self.otp_supervisors.contains(above));
 
         match self.proof {
-            Proof::Readiness => declared.filter(|_| has_failed).unwrap_or_default(),
+            Proof::Readiness if has_failed => declared.unwrap_or_default(),
+            Proof::Readiness => Duration::ZERO,
             Proof::Uptime => declared.unwrap_or(MIN_UPTIME),
             Proof::TrialUnlessOtp if is_otp() => declared.unwrap_or_default(),
             Proof::Trial | Proof::TrialUnlessOtp => declared.unwrap_or_default().max(MIN_UPTIME),

@@ -196,7 +196,9 @@ impl Judge {
             }
 
             let is_open = is_affected && !self.is_as_requested(&child);
-            open.extend(is_open.then_some(notable.len()));
+            if is_open {
+                open.push(notable.len());
+            }
             if is_open || is_notable(&child) {
                 notable.push(child);
             }
@@ -239,8 +241,8 @@ impl Judge {
 
     /// Returns the shortfall of a service that has failed more often than the goal allows.
     fn short_run(&self, child: &ChildState) -> Option<Shortfall> {
-        if let Some(generation) =
-            self.runs.late_crash(&child.path).filter(|_| self.goal.retries == Retries::None)
+        if self.goal.retries == Retries::None
+            && let Some(generation) = self.runs.late_crash(&child.path)
         {
             return Some(Shortfall::Crashed { generation });
         }

@@ -60,7 +60,10 @@ impl Probed {
     pub(crate) fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
         let is_plain =
             worker.listen.is_empty() && worker.container.is_none() && worker.unit.is_none();
-        Address::parse(&probed_address(worker.ready.as_ref().filter(|_| is_plain)?)?).ok()
+        if !is_plain {
+            return None;
+        }
+        Address::parse(&probed_address(worker.ready.as_ref()?)?).ok()
     }
 
     fn processes(&self) -> Vec<i32> {
@@ -162,7 +165,10 @@ impl PortCheck {
     /// Returns the port of a service if it was taken before the start, or belongs to another
     /// service.
     fn taken_port(&self, service: &Probed, all: &[Probed], now: &Listeners) -> Option<TakenPort> {
-        let sockets = Some(now.at(service.address)).filter(|sockets| !sockets.is_empty())?;
+        let sockets = now.at(service.address);
+        if sockets.is_empty() {
+            return None;
+        }
         let holds = |pids: &[i32], sockets: &Listeners| {
             pids.iter().any(|pid| sockets.are_held_by(*pid) == Some(true))
         };
@@ -184,14 +190,14 @@ impl PortCheck {
         let (holder, forwards) = match rivals.find(|rival| holds(&rival.processes(), &sockets)) {
             Some(rival) => (format!("the service {}", rival.path), false),
             None if !is_old => return None,
-            None => sockets.holder().map_or(
-                ("a process of another user".to_owned(), false),
-                |(pid, name)| {
+            None => match sockets.holder() {
+                Some((pid, name)) => {
                     let forwards =
                         FORWARDERS.iter().any(|known| name.split('.').next() == Some(known));
                     (format!("{}, pid {pid}", printable(&name)), forwards)
-                },
-            ),
+                }
+                None => ("a process of another user".to_owned(), false),
+            },
         };
         Some(TakenPort { service: service.clone(), holder, may_be_forwarded: listens || forwards })
     }
@@ -247,8 +253,10 @@ impl Handle {
         let end = clock::now() + BIND_TIME;
         loop {
             let (check, services) = (check.clone(), services.clone());
-            let examine =
-                move || check.taken_ports(&services.1, |it| services.0.contains(&it.path));
+            let examine = move || {
+                let (started, all) = &*services;
+                check.taken_ports(all, |it| started.contains(&it.path))
+            };
             let mut taken = spawn_blocking(examine).await.unwrap_or_default();
 
             for port in &taken {
