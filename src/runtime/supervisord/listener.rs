@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::time::sleep;
 
-use super::protocol::{Protocol, State};
+use super::protocol::{ListenerState, Protocol};
 use super::{Listener, Supervisord};
 use crate::plan::supervisord::{Level, Program, ResultHandler};
 use crate::util::sync::Locked;
@@ -119,12 +119,12 @@ impl Connection {
         let mut is_open = true;
 
         while !self.hub.has_exited(generation) {
-            if self.protocol.state == State::Ready
+            if self.protocol.state == ListenerState::Ready
                 && unsent.is_empty()
                 && let Some(event) = self.hub.take_event(generation)
             {
                 unsent.extend_from_slice(&event);
-                self.protocol.state = State::Busy;
+                self.protocol.state = ListenerState::Busy;
             }
 
             tokio::select! {
@@ -159,7 +159,7 @@ impl Connection {
             let _ = log.write_all(bytes);
         }
 
-        let was_unknown = self.protocol.state == State::Unknown;
+        let was_unknown = self.protocol.state == ListenerState::Unknown;
         let mut is_faulty = was_unknown;
         for result in self.protocol.receive(bytes) {
             let is_accepted = self.handle_result(&result);
@@ -167,7 +167,7 @@ impl Connection {
             is_faulty |= !is_accepted;
         }
 
-        if self.protocol.state == State::Unknown && !was_unknown {
+        if self.protocol.state == ListenerState::Unknown && !was_unknown {
             let line = format!(
                 "{}: has entered the UNKNOWN state and will no longer receive events, because its output violates the protocol",
                 self.run.program.name

@@ -168,7 +168,8 @@ impl Supervisord {
             self.remove_if_gone(state, path);
         }
 
-        if !state.pools.is_empty() && !std::mem::replace(&mut state.is_ticking, true) {
+        if !state.pools.is_empty() && !state.is_ticking {
+            state.is_ticking = true;
             spawn(tick(Arc::downgrade(self)));
         }
     }
@@ -313,7 +314,8 @@ impl Supervisord {
     fn emit_output(&self, state: &mut State, output: ProgramOutput) {
         let Some(tracked) = state.processes.get_mut(&output.path) else { return };
         if output.generation > tracked.generation && tracked.early_output.len() < MAX_EARLY_OUTPUT {
-            return tracked.early_output.push(output);
+            tracked.early_output.push(output);
+            return;
         }
 
         let tokens = format!("{} pid:{}", tracked.process.names(), tracked.process.pid);
@@ -359,8 +361,10 @@ impl Supervisord {
     /// Ends a listener's work on its event. Unless the event is accepted, the pool gets it back.
     fn finish_event(&self, generation: u64, is_accepted: bool) {
         let state = &mut *self.state.locked();
+        // The listener gives up its event in either case.
         if let Some(listener) = state.listeners.get_mut(&generation)
-            && let Some(event) = listener.event.take().filter(|_| !is_accepted)
+            && let Some(event) = listener.event.take()
+            && !is_accepted
             && let Some(pool) = state.pools.get_mut(&listener.pool)
         {
             pool.put_back(event);

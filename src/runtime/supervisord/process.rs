@@ -9,7 +9,7 @@ use crate::record::format;
 
 /// A state of a process under supervisord.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum State {
+pub(super) enum ProcessState {
     Stopped,
     Starting,
     Running,
@@ -19,16 +19,16 @@ pub(super) enum State {
     Fatal,
 }
 
-impl State {
+impl ProcessState {
     fn name(self) -> &'static str {
         match self {
-            State::Stopped => "STOPPED",
-            State::Starting => "STARTING",
-            State::Running => "RUNNING",
-            State::Backoff => "BACKOFF",
-            State::Stopping => "STOPPING",
-            State::Exited => "EXITED",
-            State::Fatal => "FATAL",
+            ProcessState::Stopped => "STOPPED",
+            ProcessState::Starting => "STARTING",
+            ProcessState::Running => "RUNNING",
+            ProcessState::Backoff => "BACKOFF",
+            ProcessState::Stopping => "STOPPING",
+            ProcessState::Exited => "EXITED",
+            ProcessState::Fatal => "FATAL",
         }
     }
 }
@@ -62,7 +62,7 @@ pub(super) enum Report {
 #[derive(Clone)]
 pub(super) struct Process {
     pub program: Arc<Program>,
-    pub state: State,
+    pub state: ProcessState,
     /// The PID of the latest run.
     pub pid: i32,
     /// The number of failed starts in a row.
@@ -74,11 +74,14 @@ pub(super) struct Process {
 
 impl Process {
     pub fn new(program: Arc<Program>) -> Process {
-        Process { program, state: State::Stopped, pid: 0, tries: 0, unjudged_exit: None }
+        Process { program, state: ProcessState::Stopped, pid: 0, tries: 0, unjudged_exit: None }
     }
 
     pub fn is_alive(&self) -> bool {
-        matches!(self.state, State::Starting | State::Running | State::Stopping)
+        matches!(
+            self.state,
+            ProcessState::Starting | ProcessState::Running | ProcessState::Stopping
+        )
     }
 
     /// Returns the tokens with which each event about this process begins.
@@ -107,17 +110,17 @@ impl Process {
 
         match (input, self.state) {
             (Input::Adopted, _) => {
-                self.state = State::Running;
+                self.state = ProcessState::Running;
                 Vec::new()
             }
             (Input::Starting, from) => {
-                self.tries = if from == State::Backoff { self.tries } else { 0 };
-                vec![self.enter(State::Starting, &format!(" tries:{}", self.tries))]
+                self.tries = if from == ProcessState::Backoff { self.tries } else { 0 };
+                vec![self.enter(ProcessState::Starting, &format!(" tries:{}", self.tries))]
             }
             (Input::Spawned, _) => {
                 vec![Report::Log(Level::Info, format!("spawned: '{name}' with pid {pid}"))]
             }
-            (Input::StayedUp, State::Starting) => {
+            (Input::StayedUp, ProcessState::Starting) => {
                 let uptime = format!(
                     "process has stayed up for > than {} seconds (startsecs)",
                     program.startsecs
@@ -125,11 +128,11 @@ impl Process {
                 let line = format!("success: {name} entered RUNNING state, {uptime}");
                 vec![
                     Report::Log(Level::Info, line),
-                    self.enter(State::Running, &format!(" pid:{pid}")),
+                    self.enter(ProcessState::Running, &format!(" pid:{pid}")),
                 ]
             }
-            (Input::StopRequested, State::Starting | State::Running) => {
-                vec![self.enter(State::Stopping, &format!(" pid:{pid}"))]
+            (Input::StopRequested, ProcessState::Starting | ProcessState::Running) => {
+                vec![self.enter(ProcessState::Stopping, &format!(" pid:{pid}"))]
             }
             (Input::Killed, _) => {
                 let mut reports = self.handle(Input::StopRequested);
@@ -139,34 +142,35 @@ impl Process {
                 ));
                 reports
             }
-            (Input::Cancelled, State::Backoff) | (Input::SpawnFailed(_), State::Stopping) => {
-                vec![self.enter(State::Stopped, " pid:0")]
+            (Input::Cancelled, ProcessState::Backoff)
+            | (Input::SpawnFailed(_), ProcessState::Stopping) => {
+                vec![self.enter(ProcessState::Stopped, " pid:0")]
             }
             (Input::SpawnFailed(error), _) => {
                 self.back_off(Level::Info, format!("spawnerr: {error}"))
             }
-            (Input::Exited(exit) | Input::ExitedEarly(exit), State::Stopping) => {
+            (Input::Exited(exit) | Input::ExitedEarly(exit), ProcessState::Stopping) => {
                 let line = Report::Log(
                     self.level_of(exit),
                     format!("stopped: {name} ({})", describe(exit)),
                 );
-                vec![line, self.enter(State::Stopped, &format!(" pid:{pid}"))]
+                vec![line, self.enter(ProcessState::Stopped, &format!(" pid:{pid}"))]
             }
-            (Input::ExitedEarly(_), State::Stopped) => Vec::new(),
+            (Input::ExitedEarly(_), ProcessState::Stopped) => Vec::new(),
             (Input::ExitedEarly(exit), _) => self.back_off(
                 Level::Warn,
                 format!("exited: {name} ({}; not expected)", describe(exit)),
             ),
-            (Input::Exited(exit), State::Starting) => {
+            (Input::Exited(exit), ProcessState::Starting) => {
                 self.unjudged_exit = Some(exit);
                 Vec::new()
             }
             (Input::Exited(exit), _) => self.exit(exit),
-            (Input::GaveUp, State::Backoff) => {
+            (Input::GaveUp, ProcessState::Backoff) => {
                 let line = format!(
                     "gave up: {name} entered FATAL state, too many start retries too quickly"
                 );
-                vec![Report::Log(Level::Info, line), self.enter(State::Fatal, "")]
+                vec![Report::Log(Level::Info, line), self.enter(ProcessState::Fatal, "")]
             }
             (Input::StayedUp | Input::StopRequested | Input::Cancelled | Input::GaveUp, _) => {
                 Vec::new()
@@ -179,18 +183,18 @@ impl Process {
         let verdict = if is_expected { "expected" } else { "not expected" };
         let line = format!("exited: {} ({}; {verdict})", self.program.name, describe(exit));
         let tokens = format!(" expected:{} pid:{}", u8::from(is_expected), self.pid);
-        vec![Report::Log(self.level_of(exit), line), self.enter(State::Exited, &tokens)]
+        vec![Report::Log(self.level_of(exit), line), self.enter(ProcessState::Exited, &tokens)]
     }
 
     fn back_off(&mut self, level: Level, line: String) -> Vec<Report> {
         self.tries += 1;
         vec![
             Report::Log(level, line),
-            self.enter(State::Backoff, &format!(" tries:{}", self.tries)),
+            self.enter(ProcessState::Backoff, &format!(" tries:{}", self.tries)),
         ]
     }
 
-    fn enter(&mut self, state: State, tokens: &str) -> Report {
+    fn enter(&mut self, state: ProcessState, tokens: &str) -> Report {
         let from = std::mem::replace(&mut self.state, state);
         Report::Event {
             name: format!("PROCESS_STATE_{}", state.name()),

@@ -127,8 +127,8 @@ impl ProgramGroups {
             applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree))
         {
             let Some(programs) = running(&applied, source) else { continue };
-            let (groups, details) =
-                if from_file { in_file(&applied, source)? } else { programs }.into_groups();
+            let programs = if from_file { in_file(&applied, source)? } else { programs };
+            let (groups, details) = programs.into_groups();
             listings.push(Listing {
                 tree: source.id.clone(),
                 file: source.file.display().to_string(),
@@ -201,8 +201,8 @@ impl ProgramGroups {
         let check = spawn_blocking(move || in_file(&applied, &source).map(drop));
         check.await.map_err(|_| Refused::Closed)??;
 
-        if let Some(servers) =
-            self.servers.as_ref().filter(|_| self.drop_in_tree().as_ref() == Some(&tree))
+        if let Some(servers) = &self.servers
+            && self.drop_in_tree().as_ref() == Some(&tree)
         {
             let (answer, result) = oneshot::channel();
             servers.send((file.clone(), answer)).map_err(|_| Refused::Closed)?;

@@ -10,7 +10,7 @@ const MAX_RESULT: usize = 4 << 20;
 
 /// The state of a listener, as supervisord's documentation names it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum State {
+pub(super) enum ListenerState {
     Acknowledged,
     Ready,
     Busy,
@@ -19,7 +19,7 @@ pub(super) enum State {
 }
 
 pub(super) struct Protocol {
-    pub state: State,
+    pub state: ListenerState,
     /// Whether an earlier daemon has talked to the listener. Its real state is then not known, so
     /// it is assumed to be ready, and messages that are out of turn are skipped.
     is_adopted: bool,
@@ -34,28 +34,30 @@ enum Message {
 
 impl Protocol {
     pub fn new(is_adopted: bool) -> Protocol {
-        let state = if is_adopted { State::Ready } else { State::Acknowledged };
+        let state = if is_adopted { ListenerState::Ready } else { ListenerState::Acknowledged };
         Protocol { state, is_adopted, unparsed: Vec::new() }
     }
 
     /// Handles output of the listener, and returns the results that it completes.
     pub fn receive(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
         let mut results = Vec::new();
-        if self.state != State::Unknown {
+        if self.state != ListenerState::Unknown {
             self.unparsed.extend_from_slice(bytes);
         }
 
-        while self.state != State::Unknown
+        while self.state != ListenerState::Unknown
             && let Some(message) = self.next_message()
         {
             self.state = match (message, self.state) {
-                (Message::Ready, State::Acknowledged) => State::Ready,
+                (Message::Ready, ListenerState::Acknowledged) => ListenerState::Ready,
                 (Message::Ready, state) if self.is_adopted => state,
-                (Message::Result(result), state) if state == State::Busy || self.is_adopted => {
+                (Message::Result(result), state)
+                    if state == ListenerState::Busy || self.is_adopted =>
+                {
                     results.push(result);
-                    State::Acknowledged
+                    ListenerState::Acknowledged
                 }
-                _ => State::Unknown,
+                _ => ListenerState::Unknown,
             };
         }
         results
@@ -96,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_outcome_does_not_depend_on_how_the_output_is_split() {
-        use State::*;
+        use ListenerState::*;
 
         for (from, output, result, to) in [
             (Acknowledged, "READY\n", "", Ready),

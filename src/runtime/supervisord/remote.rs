@@ -16,7 +16,7 @@ use woodward_engine::Exit;
 
 use super::Supervisord;
 use super::listener::share;
-use super::process::{Input, Process, State};
+use super::process::{Input, Process, ProcessState};
 use crate::os::clock;
 use crate::plan::supervisord::IGNORED_SIGNALS;
 use crate::runtime::Handle;
@@ -46,7 +46,7 @@ impl LastRun {
     /// Notes an input that `process` is about to handle.
     pub(super) fn note(&mut self, process: &Process, input: Input<'_>) {
         let now = clock::wall() / 1000;
-        let is_stopping = process.state == State::Stopping;
+        let is_stopping = process.state == ProcessState::Stopping;
 
         match input {
             Input::Starting => {
@@ -135,7 +135,7 @@ impl Handle {
         let state = hub.state.locked();
 
         state.processes.get(path).map_or_else(LastRun::default, |tracked| LastRun {
-            is_running: tracked.process.state == State::Running,
+            is_running: tracked.process.state == ProcessState::Running,
             ..tracked.last_run.clone()
         })
     }
