@@ -303,13 +303,15 @@ impl Faults {
             return None;
         }
         let mut table = self.lock();
-        matches!(table.at_start.get(path)?.0, AtStart::Fail).then(|| {
-            table.at_start.remove(path);
-            self.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
-            SpawnError::Step {
-                step: "exec".to_owned(),
-                source: io::Error::other("failure injected by woodward chaos"),
-            }
+        if !matches!(table.at_start.get(path)?.0, AtStart::Fail) {
+            return None;
+        }
+
+        table.at_start.remove(path);
+        self.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
+        Some(SpawnError::Step {
+            step: "exec".to_owned(),
+            source: io::Error::other("failure injected by woodward chaos"),
         })
     }
 

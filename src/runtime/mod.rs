@@ -274,7 +274,10 @@ impl Handle {
     ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, RootByPath)>
     {
         use crate::record::analysis::condition::{Condition, Conditions};
-        let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
+        let view = self.view.load_full();
+        if view.version == 0 {
+            return None;
+        }
         let (conditions, faults) =
             Conditions::with_faults(view.rows_to_survey(), crate::record::state::Moment::now());
 

@@ -28,8 +28,8 @@ impl Branch {
         for (path, body) in self.bodies.drain(..) {
             tasks.add(&path, body);
         }
-        for (name, ask) in self.checks.drain(..) {
-            tasks.add_check(&name, ask);
+        for (name, check_fn) in self.checks.drain(..) {
+            tasks.add_check(&name, check_fn);
         }
     }
 

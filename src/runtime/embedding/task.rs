@@ -136,8 +136,8 @@ impl Tasks {
 
     /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child
     /// has that child's path in front of it.
-    pub(crate) fn add_check(&self, name: &str, ask: CheckFn) {
-        self.0.checks.locked().insert(name.into(), ask);
+    pub(crate) fn add_check(&self, name: &str, check_fn: CheckFn) {
+        self.0.checks.locked().insert(name.into(), check_fn);
     }
 
     /// Returns whether a check is registered under `name`, which is given as for
@@ -185,11 +185,11 @@ impl Tasks {
     ) -> Result<Result<(), String>, String> {
         let checks = || self.0.checks.locked();
         let own = checks().get(&*format!("{}{name}", ChildPath::new(path).planned())).cloned();
-        let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
+        let Some(check_fn) = own.or_else(|| checks().get(name).cloned()) else {
             return Err(format!("this program has not registered a check named {name}"));
         };
         // Call the closure inside the spawned task, so that a panic becomes a failed check.
-        let check = self.0.polled_checks.track(path, boxed(async move { ask().await }));
+        let check = self.0.polled_checks.track(path, boxed(async move { check_fn().await }));
         let mut asked = AbortOnDrop(self.spawn(check));
         match (&mut asked.0).await {
             Ok(answer) => Ok(answer),

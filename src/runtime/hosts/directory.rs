@@ -220,10 +220,12 @@ impl Handle {
     /// host depends on the group.
     pub(crate) fn stop_dependents_of(&self, group: &str) -> Option<oneshot::Receiver<()>> {
         let is_provider = self.directory.borrow().offers.keys().any(|path| is_within(path, group));
-        is_provider.then(|| {
-            let (done, stopped) = oneshot::channel();
-            self.update_directory(Update::GroupLeaves(group.to_owned(), done));
-            stopped
-        })
+        if !is_provider {
+            return None;
+        }
+
+        let (done, stopped) = oneshot::channel();
+        self.update_directory(Update::GroupLeaves(group.to_owned(), done));
+        Some(stopped)
     }
 }

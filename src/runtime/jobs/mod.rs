@@ -208,16 +208,16 @@ impl Jobs {
     /// what to do. The progress is saved first, so that the next daemon does not repeat a run.
     pub(super) fn poll(&mut self, now: u64, context: &JobContext<'_>) -> Vec<(PathId, JobAction)> {
         let mut actions = Vec::new();
-        let looks_at_all = !self.quiet.contains(&now);
-        if !looks_at_all && !self.is_waiting {
+        let checks_all = !self.quiet.contains(&now);
+        if !checks_all && !self.is_waiting {
             return actions;
         }
 
-        let mut wake_at = if looks_at_all { now + MAX_SLEEP } else { self.quiet.end };
+        let mut wake_at = if checks_all { now + MAX_SLEEP } else { self.quiet.end };
         self.is_waiting = false;
         let host_zone = std::cell::LazyCell::new(Zone::of_host);
         for (path, job) in &mut self.by_path {
-            if !looks_at_all && !job.is_waiting(seconds(now)) {
+            if !checks_all && !job.is_waiting(seconds(now)) {
                 continue;
             }
 
@@ -247,31 +247,14 @@ impl Jobs {
             }
 
             for decision in &decisions {
-                match decision {
-                    Decision::Missed { .. } => {
-                        let was_planned = job.saved.miss.is_none() || job.saved.is_miss_planned;
-                        job.saved.is_miss_planned = was_planned && job.is_blocked_on_purpose;
-                        job.saved.missed_for.clone_from(&job.blocked_by);
-                        job.saved.miss = Some(job.describe(path, decision, now).text);
-                    }
-                    Decision::Run(_) => {
-                        job.saved.miss = None;
-                        job.is_replaced = false;
-                    }
-                    Decision::Skipped { .. } => {
-                        job.saved.skip = Some(job.describe(path, decision, now).text);
-                        job.saved.is_overrunning = true;
-                    }
-                    Decision::Replace(_) => job.is_replaced = true,
-                }
+                job.note_decision(path, decision, now);
             }
 
             let next = job.saved.ledger.next(&job.schedule);
-            if std::mem::replace(&mut job.next, next) != next
-                || job.is_unsaved
-                || job.is_loading() != was_loading
-            {
-                actions.extend(id.map(|id| (id, JobAction::Show)));
+            let has_changed = job.next != next || job.is_unsaved || job.is_loading() != was_loading;
+            job.next = next;
+            if has_changed && let Some(id) = id {
+                actions.push((id, JobAction::Show));
             }
             // The end of a run is also saved if its failover group has just left this node.
             let has_own_progress = was_running && !job.saved.is_new;
@@ -284,9 +267,10 @@ impl Jobs {
 
             for decision in decisions {
                 context.record.fact(job.describe(path, &decision, now));
+                let Some(id) = id else { continue };
                 match decision {
-                    Decision::Run(_) => actions.extend(id.map(|id| (id, JobAction::Run))),
-                    Decision::Replace(_) => actions.extend(id.map(|id| (id, JobAction::Cancel))),
+                    Decision::Run(_) => actions.push((id, JobAction::Run)),
+                    Decision::Replace(_) => actions.push((id, JobAction::Cancel)),
                     Decision::Skipped { .. } | Decision::Missed { .. } => {}
                 }
             }
@@ -346,7 +330,8 @@ impl Jobs {
 
             // A job that keeps failing stays failed until a run has succeeded.
             let has_failed = matches!(saved.last_run, Some(LastRun::Failed { .. }));
-            let missed = saved.miss.clone().filter(|_| !has_failed && child.state == State::Done);
+            let shows_miss = !has_failed && child.state == State::Done;
+            let missed = if shows_miss { saved.miss.clone() } else { None };
             child.set_job(JobState {
                 schedule: job.schedule.to_string(),
                 last_run: saved.last_run.clone(),
@@ -454,6 +439,27 @@ impl Job {
         self.is_unsaved = true;
     }
 
+    /// Remembers a miss, a skip or a replacement, which the job's status and result report later.
+    fn note_decision(&mut self, path: &str, decision: &Decision, now: u64) {
+        match decision {
+            Decision::Missed { .. } => {
+                let was_planned = self.saved.miss.is_none() || self.saved.is_miss_planned;
+                self.saved.is_miss_planned = was_planned && self.is_blocked_on_purpose;
+                self.saved.missed_for.clone_from(&self.blocked_by);
+                self.saved.miss = Some(self.describe(path, decision, now).text);
+            }
+            Decision::Run(_) => {
+                self.saved.miss = None;
+                self.is_replaced = false;
+            }
+            Decision::Skipped { .. } => {
+                self.saved.skip = Some(self.describe(path, decision, now).text);
+                self.saved.is_overrunning = true;
+            }
+            Decision::Replace(_) => self.is_replaced = true,
+        }
+    }
+
     fn is_loading(&self) -> bool {
         self.shared.as_ref().is_some_and(SharedProgress::is_loading)
     }
@@ -461,9 +467,10 @@ impl Job {
     /// Returns whether the job waits for the engine or for the cluster's store.
     fn is_waiting(&self, now: i64) -> bool {
         let is_overdue = self.next.is_some_and(|next| next <= now);
-        self.shared
-            .as_ref()
-            .map_or(is_overdue, |shared| shared.is_active() && (is_overdue || !shared.is_loaded()))
+        match &self.shared {
+            Some(shared) => shared.is_active() && (is_overdue || !shared.is_loaded()),
+            None => is_overdue,
+        }
     }
 
     fn advance(

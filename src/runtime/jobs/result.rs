@@ -86,9 +86,10 @@ impl Job {
         self.saved.miss = None;
         self.saved.failed_for = None;
         self.awaits_check = false;
-        if !std::mem::take(&mut self.saved.is_overrunning) {
+        if !self.saved.is_overrunning {
             self.saved.skip = None;
         }
+        self.saved.is_overrunning = false;
         self.saved.result = Some(result.to_string());
         self.saved.last_run = Some(result);
         self.saved.is_superseded = false;
@@ -146,8 +147,12 @@ impl Jobs {
             }
             What::Ended { asked: true, .. } => {
                 cut = situation.cut(job.is_replaced);
-                let cause = cut.as_ref().map(|cut| Cause::CutShort { detail: cut.why.clone() });
-                cause.map_or(LastRun::Stopped, |cause| LastRun::Failed { cause })
+                match &cut {
+                    Some(cut) => {
+                        LastRun::Failed { cause: Cause::CutShort { detail: cut.why.clone() } }
+                    }
+                    None => LastRun::Stopped,
+                }
             }
             What::Ended { reason, .. } if reason.is_normal() => return None,
             What::Ended { .. } | What::StartFailed { .. } => {
@@ -205,7 +210,9 @@ impl Jobs {
             }
 
             job.awaits_check = awaits_check;
-            self.unexplained.extend(awaits_check.then_some(path));
+            if awaits_check {
+                self.unexplained.push(path);
+            }
         }
 
         changed

@@ -84,11 +84,11 @@ impl RunningPlan {
         let mut list = self.children.as_deref();
 
         for id in path.split('/').skip(1) {
-            let listed = list.and_then(|list| list.find(id));
-            let child = match (&mut supervisor.children, listed) {
+            let compact = list.and_then(|list| list.find(id));
+            let child = match (&mut supervisor.children, compact) {
                 (Children::Template(template), _) => &mut **template,
-                (Children::List(children), Some(listed)) => {
-                    children.push(listed.to_spec());
+                (Children::List(children), Some(compact)) => {
+                    children.push(compact.to_spec());
                     &mut children[0]
                 }
                 (Children::List(_), None) => break,
@@ -96,7 +96,7 @@ impl RunningPlan {
             match &mut child.kind {
                 Kind::Supervisor(below) => {
                     supervisor = below;
-                    list = listed.and_then(|it| it.children.as_deref());
+                    list = compact.and_then(|it| it.children.as_deref());
                 }
                 Kind::Worker(worker) => {
                     let key = std::mem::replace(&mut worker.key, Key(0));

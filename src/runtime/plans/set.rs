@@ -115,7 +115,9 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
 /// Removes the children that have no keys left besides their ID.
 fn prune(table: &mut Table) {
     if let Some(Value::Array(children)) = table.get_mut("child") {
-        children.iter_mut().filter_map(Value::as_table_mut).for_each(prune);
+        for child in children.iter_mut().filter_map(Value::as_table_mut) {
+            prune(child);
+        }
         children.retain(|child| child.as_table().is_none_or(|child| child.len() > 1));
         if children.is_empty() {
             table.remove("child");

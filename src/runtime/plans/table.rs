@@ -111,11 +111,13 @@ pub(in crate::runtime) struct WorkerPolicy {
 
 impl Default for WorkerPolicy {
     fn default() -> WorkerPolicy {
-        let limit = None;
-        let shutdown = None;
-        let within = None;
-        let settle = Duration::ZERO;
-        WorkerPolicy { limit, shutdown, within, settle, restart: spec::Restart::Permanent }
+        WorkerPolicy {
+            limit: None,
+            shutdown: None,
+            within: None,
+            settle: Duration::ZERO,
+            restart: spec::Restart::Permanent,
+        }
     }
 }
 
@@ -174,10 +176,13 @@ impl WorkerTable {
             let known = self.paths.get(&worker.path).into_iter().flat_map(|path| &path.keys).rev();
             let is_same = |old: &WorkerEntry| diff::is_same(&old.plan.to_plan(), &worker.to_plan());
             let same = |key: &Key| self.worker(*key).is_some_and(is_same);
-            let same = known.clone().copied().find(same).filter(|_| !fresh(worker));
+            let reused = match known.clone().copied().find(same) {
+                Some(key) if !fresh(worker) => Some(key),
+                _ => None,
+            };
             let planned = self.find(&worker.path);
             let idle = |key: &Key| Some(*key) != planned && !self.is_used(*key);
-            keys.extend(same.or_else(|| known.copied().find(idle)).or_else(|| unused.next()));
+            keys.extend(reused.or_else(|| known.copied().find(idle)).or_else(|| unused.next()));
         }
         KeyedPlan { plan, keys }
     }
@@ -353,15 +358,16 @@ impl WorkerTable {
             }
             spec::Kind::Worker(worker) => {
                 let Some(entry) = self.workers.get_mut(worker.key.0 as usize) else { return };
-                let limit = worker.limit.as_ref().filter(|_| !worker.is_external()).map(|limit| {
-                    RestartBudget {
+                let limit = match &worker.limit {
+                    Some(limit) if !worker.is_external() => Some(RestartBudget {
                         strategy: None,
                         by_dependencies: false,
                         intensity: limit.intensity,
                         period: limit.period,
                         exhausted: limit.exhausted,
-                    }
-                });
+                    }),
+                    _ => None,
+                };
                 let shutdown = match child.shutdown {
                     spec::Shutdown::BrutalKill => Some(Duration::ZERO),
                     spec::Shutdown::Time(time) => Some(time),
@@ -370,9 +376,9 @@ impl WorkerTable {
 
                 let within = worker.ready.within;
                 let settle = worker.ready.settle;
-                let terms =
+                let policy =
                     WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
-                entry.policy = share(terms, neighbours);
+                entry.policy = share(policy, neighbours);
             }
         }
     }

@@ -44,6 +44,8 @@ pub(in crate::runtime) fn check_unclaimed(tree: &str) -> Result<(), Failure> {
     let uid = nix::unistd::geteuid();
     let runtime = if uid.is_root() { "/run".to_owned() } else { format!("/run/user/{uid}") };
 
-    holder(Path::new(&runtime), tree)
-        .map_or(Ok(()), |unit| Err(refusal(tree, &unit, !uid.is_root())))
+    match holder(Path::new(&runtime), tree) {
+        Some(unit) => Err(refusal(tree, &unit, !uid.is_root())),
+        None => Ok(()),
+    }
 }

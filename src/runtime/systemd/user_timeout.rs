@@ -54,7 +54,9 @@ pub(crate) async fn follow(handle: Handle) {
         if let Some(manager) = shown.first() {
             let warnings: Vec<String> =
                 handle.plans().iter().filter_map(|it| warning(it, manager)).collect();
-            warnings.iter().filter(|text| !printed.contains(*text)).for_each(print_stderr);
+            for text in warnings.iter().filter(|text| !printed.contains(*text)) {
+                print_stderr(text);
+            }
             printed = warnings;
         }
         version.wait_for_change(&handle).await;

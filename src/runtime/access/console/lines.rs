@@ -81,8 +81,8 @@ impl Lines {
     /// Completes the current line unless it is empty, and returns it.
     pub fn finish(&mut self) -> Option<Vec<u8>> {
         self.cursor = 0;
-        (self.is_continued || !self.cells.is_empty() || !self.flushed.is_empty())
-            .then(|| self.finish_line())
+        let has_line = self.is_continued || !self.cells.is_empty() || !self.flushed.is_empty();
+        if has_line { Some(self.finish_line()) } else { None }
     }
 
     fn finish_line(&mut self) -> Vec<u8> {

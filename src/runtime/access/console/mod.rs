@@ -115,7 +115,9 @@ impl State {
     fn apply_size(&mut self) {
         let Some(size) = self.typist().and_then(|typist| typist.size) else { return };
         self.size = size;
-        self.terminal.upgrade().inspect(|terminal| terminal.pty.resize(size));
+        if let Some(terminal) = self.terminal.upgrade() {
+            terminal.pty.resize(size);
+        }
     }
 }
 
@@ -158,8 +160,10 @@ impl Console {
         state.last_number += 1;
         let number = state.last_number;
         let name = operator.name().to_owned();
-        let displaced =
-            state.typist().filter(|_| mode == AttachMode::Type).map(|typist| typist.name.clone());
+        let displaced = match mode {
+            AttachMode::Type => state.typist().map(|typist| typist.name.clone()),
+            AttachMode::Watch | AttachMode::Wait => None,
+        };
         let screen = if state.screen.is_empty() {
             Vec::new()
         } else {
@@ -186,8 +190,9 @@ impl Console {
                 displaced.is_none().then_some(number),
             ));
         }
-        if let Some(terminal) =
-            state.terminal.upgrade().filter(|_| mode == AttachMode::Type && size.is_some())
+        if let Some(terminal) = state.terminal.upgrade()
+            && mode == AttachMode::Type
+            && size.is_some()
         {
             terminal.pty.request_redraw();
         }

@@ -113,7 +113,9 @@ impl OpenTerminal {
             text.typed.expire(u64::MAX)
         };
         terminal.record(unconfirmed);
-        if let (Err(_), Some(stream)) = (terminal.write_log(), stream) {
+        if terminal.write_log().is_err()
+            && let Some(stream) = stream
+        {
             // Ending the stream empties its pipe. What does not fit even then is lost.
             stream.end();
             let _ = terminal.write_log();
@@ -179,7 +181,8 @@ impl Terminal {
                 }
                 () = tokio::time::sleep(IDLE), if has_unfinished => self.text.locked().lines.flush_unfinished(),
             }
-            if let (Err(_), Some(log)) = (self.write_log(), &self.log)
+            if self.write_log().is_err()
+                && let Some(log) = &self.log
                 && log.when_writable(|| self.write_log()).await.is_err()
             {
                 self.text.locked().lines.output.clear();
@@ -233,7 +236,9 @@ impl Terminal {
     fn write_log(&self) -> io::Result<()> {
         let mut text = self.text.locked();
         let output = &mut text.lines.output;
-        while let Some(log) = self.log.as_ref().filter(|_| !output.is_empty()) {
+        while let Some(log) = &self.log
+            && !output.is_empty()
+        {
             let written = log.try_write(output)?;
             output.drain(..written);
         }

@@ -31,10 +31,10 @@ struct EchoProgress {
 
 impl EchoProgress {
     fn observe(&mut self, line: &[u8], byte: u8) {
-        let Some(&next) = line.get(self.shown).filter(|_| self.interruptions <= MAX_INTERRUPTIONS)
-        else {
+        if self.interruptions > MAX_INTERRUPTIONS {
             return;
-        };
+        }
+        let Some(&next) = line.get(self.shown) else { return };
         match byte {
             b'\n' => {
                 self.is_in_message = false;
@@ -109,7 +109,11 @@ impl<T: Clone> Typed<T> {
                     self.length = self.length.saturating_sub(before - self.line.len());
                     self.progress.shown = self.progress.shown.min(self.line.len());
                 }
-                0x15 => (self.line, self.length, self.progress) = Default::default(),
+                0x15 => {
+                    self.line = Vec::new();
+                    self.length = 0;
+                    self.progress = EchoProgress::default();
+                }
                 _ if self.line.len() >= MAX_LINE => {
                     self.is_edited = true;
                     self.length += 1;
@@ -153,7 +157,11 @@ impl<T: Clone> Typed<T> {
 
     /// Forgets the unfinished line, which has been erased.
     pub fn forget_line(&mut self) {
-        (self.line, self.length, self.is_edited, self.progress, self.echo) = Default::default();
+        self.line = Vec::new();
+        self.length = 0;
+        self.is_edited = false;
+        self.progress = EchoProgress::default();
+        self.echo = Echo::default();
     }
 
     /// Takes a byte of output, which may be the echo of a key.
@@ -179,10 +187,10 @@ impl<T: Clone> Typed<T> {
         let Some(at) = self.waiting.iter().enumerate().position(is_echo) else { return Vec::new() };
         // The program reads in order, so it has not echoed the earlier lines.
         let mut done = self.expire(self.waiting[at].number - 1);
-        done.extend(self.waiting.pop_front().map(|Waiting { typist, text, .. }| TypedLine {
-            typist,
-            text: text.or_else(|| Some(displayed[..displayed.len().min(MAX_LINE)].to_vec())),
-        }));
+        if let Some(Waiting { typist, text, .. }) = self.waiting.pop_front() {
+            let text = text.unwrap_or_else(|| displayed[..displayed.len().min(MAX_LINE)].to_vec());
+            done.push(TypedLine { typist, text: Some(text) });
+        }
         done
     }
 

@@ -64,7 +64,9 @@ impl Run {
     /// exited.
     pub(super) fn add_helper(&self) -> Option<RunGuard> {
         let is_current = self.0.send_if_modified(|state| {
-            state.helpers += usize::from(state.has_future);
+            if state.has_future {
+                state.helpers += 1;
+            }
             state.has_future
         });
         is_current.then(|| self.on_drop(|state| state.helpers -= 1))

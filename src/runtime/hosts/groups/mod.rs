@@ -96,7 +96,7 @@ pub struct Groups(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     node: String,
-    news: Option<UnboundedSender<GroupUpdate>>,
+    updates: Option<UnboundedSender<GroupUpdate>>,
     tokens: Mutex<HashMap<Arc<str>, Token>>,
     /// The groups whose lease has expired since they were last activated.
     expired: Mutex<HashSet<Arc<str>>>,
@@ -119,17 +119,17 @@ impl Groups {
         Groups(Arc::new(Shared { node: node.to_owned(), tokens, ..Shared::default() }))
     }
 
-    /// Creates the state for a node of a woodward cluster. Reports are sent to `news`. `running`
+    /// Creates the state for a node of a woodward cluster. Reports are sent to `updates`. `running`
     /// lists the groups that an earlier daemon left running.
     pub fn new(
         node: &str,
-        news: UnboundedSender<GroupUpdate>,
+        updates: UnboundedSender<GroupUpdate>,
         running: impl IntoIterator<Item = (Arc<str>, Token)>,
     ) -> Groups {
         let tokens = Mutex::new(running.into_iter().collect());
         Groups(Arc::new(Shared {
             node: node.to_owned(),
-            news: Some(news),
+            updates: Some(updates),
             tokens,
             ..Shared::default()
         }))
@@ -158,7 +158,9 @@ impl Groups {
 
     /// Returns where a service records its pending hooks; `None` if it does not depend on a lease.
     pub(in crate::runtime) fn hooks_directory(&self, path: &str) -> Option<&PathBuf> {
-        self.0.run.get().filter(|_| self.lock().contains_key(ChildPath::new(path).tree()))
+        let run = self.0.run.get()?;
+        let has_token = self.lock().contains_key(ChildPath::new(path).tree());
+        has_token.then_some(run)
     }
 
     /// Returns whether the lease of this service's group has expired.
@@ -178,7 +180,7 @@ impl Groups {
     /// Returns the name and epoch of each group that has a token. It is empty unless this node is
     /// in a woodward cluster.
     pub(in crate::runtime) fn tokens(&self) -> Vec<(Arc<str>, u64)> {
-        if self.0.news.is_none() {
+        if self.0.updates.is_none() {
             return Vec::new();
         }
         self.lock().iter().map(|(group, token)| (group.clone(), token.epoch)).collect()
@@ -191,9 +193,9 @@ impl Groups {
 
     /// Sends a report to the cluster task, if there is one.
     pub(in crate::runtime) fn report(&self, group: &str, epoch: u64, what: GroupEvent) {
-        if let Some(news) = &self.0.news {
+        if let Some(updates) = &self.0.updates {
             // If the cluster task is gone, the daemon is about to exit.
-            let _ = news.send(GroupUpdate { group: group.into(), epoch, what });
+            let _ = updates.send(GroupUpdate { group: group.into(), epoch, what });
         }
     }
 

@@ -26,7 +26,10 @@ impl Dependent {
     /// Follows the offers, which are given by node. They are empty while etcd cannot be watched.
     pub fn step(&mut self, now: Time, claim: &Claim, offers: &BTreeMap<String, Offer>) {
         let earlier = std::mem::take(&mut self.intents);
-        let Some((node, life)) = claim.uses.as_ref().filter(|_| claim.can_be_busy) else { return };
+        if !claim.can_be_busy {
+            return;
+        }
+        let Some((node, life)) = &claim.uses else { return };
 
         let own = offers.get(node);
         let epoch = own.map_or(0, |offer| offer.epoch);
@@ -41,8 +44,10 @@ impl Dependent {
             self.lapses_at = now + LAPSE_TIMEOUT;
         }
 
-        let announced =
-            own.filter(|_| now < self.lapses_at).map_or(&[][..], |offer| &offer.intents);
+        let announced = match own {
+            Some(offer) if now < self.lapses_at => offer.intents.as_slice(),
+            _ => &[],
+        };
 
         // A provider may stop before slow dependents do. They must not begin new work in the
         // meantime.

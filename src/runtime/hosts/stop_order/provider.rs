@@ -271,7 +271,7 @@ impl Provider {
     pub fn deadline(&self) -> Option<Time> {
         let asked = self.claimants.values().filter(|claimant| claimant.is_asked(&self.life));
         let silences = asked.filter_map(|claimant| claimant.silent_at(&self.intents, self.is_lost));
-        let ping = self.intents.first().map(|_| self.ping + PING_INTERVAL);
+        let ping = (!self.intents.is_empty()).then(|| self.ping + PING_INTERVAL);
 
         silences.chain(ping).chain(self.stop_deadline()).min()
     }

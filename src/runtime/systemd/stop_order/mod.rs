@@ -146,13 +146,13 @@ impl StopOrder {
             }
             self.os.release_readiness();
 
-            let looks_again = match progress {
+            let should_retry = match progress {
                 Progress::NotOwnUnit => return,
                 Progress::Settled => false,
                 Progress::Incomplete => retries < MAX_RETRIES,
                 Progress::Changing => true,
             };
-            if !looks_again {
+            if !should_retry {
                 progress = Progress::Settled;
                 retries = 0;
             }
@@ -160,7 +160,9 @@ impl StopOrder {
             let delay = (FIRST_DELAY * (1 << retries)).min(MAX_DELAY);
             tokio::select! {
                 // The table changes with every container, so most changes need no update.
-                () = mount_change(mount_table.as_ref()), if !looks_again => tokio::time::sleep(FIRST_DELAY).await,
+                () = mount_change(mount_table.as_ref()), if !should_retry => {
+                    tokio::time::sleep(FIRST_DELAY).await;
+                }
                 () = version.wait_for_change(&handle) => {
                     needs = self.read_needs(&handle).await;
                     docker = needs.uses_docker.then(watch_units);
@@ -168,7 +170,7 @@ impl StopOrder {
                 }
                 () = wait_for_shutdown(&handle) => {}
                 () = docker_change(docker.as_ref()) => updated_for = None,
-                () = tokio::time::sleep(delay), if looks_again => {
+                () = tokio::time::sleep(delay), if should_retry => {
                     retries = MAX_RETRIES.min(retries + 1);
                     updated_for = None;
                 }
@@ -237,8 +239,11 @@ impl StopOrder {
         existing.retain(|name| self.is_own_transient_unit(name));
         let hooks_differ = self.has_stop_hooks != needs.has_stop_hooks;
         self.has_stop_hooks = needs.has_stop_hooks;
-        self.current
-            .take_if(|(name, named)| hooks_differ || *named != active || !existing.contains(name));
+        if let Some((name, named)) = &self.current
+            && (hooks_differ || *named != active || !existing.contains(name))
+        {
+            self.current = None;
+        }
         if self.current.is_none() && !active.is_empty() {
             self.current = Some((self.start(&active).await?, active));
         }
