@@ -43,7 +43,9 @@ impl Attributes {
                 // `into`.
                 unsafe { libc::fgetxattr(fd, name.as_ptr(), into.as_mut_ptr().cast(), into.len()) }
             });
-            extended.extend(value.map(|value| (name.to_owned(), value)));
+            if let Some(value) = value {
+                extended.push((name.to_owned(), value));
+            }
         }
 
         let about = file.metadata()?;

@@ -472,8 +472,8 @@ impl Os {
     /// Sends sd_notify states, such as `READY=1`, to the service manager that started woodward.
     pub fn notify(&self, states: &[NotifyState<'_>]) {
         let lines: Vec<String> = states.iter().map(NotifyState::to_string).collect();
-        if let ([NotifyState::Ready], Some(is_ready)) =
-            (states, &mut *self.client.deferred_readiness.locked())
+        if let [NotifyState::Ready] = states
+            && let Some(is_ready) = &mut *self.client.deferred_readiness.locked()
         {
             *is_ready = true;
             return;

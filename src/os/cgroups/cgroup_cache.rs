@@ -71,7 +71,8 @@ fn current_capacity() -> usize {
 
     // The kernel assigns the lowest free number, so this tests whether three quarters of the
     // descriptors are in use. Creating a descriptor there instead would enlarge the kernel's
-    // table by megabytes. SAFETY: the call only queries the descriptor's flags.
+    // table by megabytes.
+    // SAFETY: the call only queries the descriptor's flags.
     let is_in_use = unsafe { libc::fcntl(late, libc::F_GETFD) } >= 0;
     if is_in_use { 0 } else { capacity_for(limit) }
 }

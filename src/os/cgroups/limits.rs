@@ -188,7 +188,11 @@ impl Limits {
     pub fn take_unenforced(&self, path: &str) -> Option<Vec<&'static str>> {
         let mut noted = self.missing.locked();
         let (is_reported, keys) = noted.get_mut(path)?;
-        (!std::mem::replace(is_reported, true)).then(|| keys.clone())
+        if *is_reported {
+            return None;
+        }
+        *is_reported = true;
+        Some(keys.clone())
     }
 
     /// Returns the keys of the limits that are not enforced, by the path of their service.
@@ -277,8 +281,10 @@ impl Limits {
 
 /// Returns the OOM kill count of a v2 cgroup that is no longer in use.
 pub(in crate::os) fn oom_kills_in(home: &Path) -> Option<u64> {
-    matches!(Controller::Memory.home(), Home::V2)
-        .then(|| read_oom_kills(&home.join("memory.events")))?
+    match Controller::Memory.home() {
+        Home::V2 => read_oom_kills(&home.join("memory.events")),
+        Home::V1(_) | Home::Nowhere => None,
+    }
 }
 
 pub(super) fn read_oom_kills(file: &Path) -> Option<u64> {

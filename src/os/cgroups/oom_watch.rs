@@ -44,7 +44,9 @@ struct State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.task.iter().for_each(tokio::task::AbortHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -111,7 +113,8 @@ async fn follow_count(events: Arc<AsyncFd<File>>, mut count: u64, kills: watch::
         let Ok(now) = count_kills(events.get_ref()) else { return };
 
         tokio::time::sleep(DELAY).await;
-        if std::mem::replace(&mut count, now) != now {
+        if now != count {
+            count = now;
             kills.send_replace(());
         }
     }

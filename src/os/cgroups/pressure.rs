@@ -140,7 +140,10 @@ impl Client {
         let child = table.children.get(path).filter(|child| child.generation == generation)?;
         let is_own =
             child.reused_since.is_none_or(|since| clock::now().since(since) >= AVERAGE_WINDOW);
-        child.group.as_ref().filter(|_| is_own).map(|group| group.directory().to_path_buf())
+        if !is_own {
+            return None;
+        }
+        Some(child.group.as_ref()?.directory().to_path_buf())
     }
 }
 
@@ -160,8 +163,8 @@ fn cgroup_pressure(dir: &Path) -> Option<Pressure> {
 }
 
 fn machine_pressure() -> Option<Pressure> {
-    let read = |name: &str, who: &str| {
-        parse_avg10(&fs::read_to_string(Path::new("/proc/pressure").join(name)).ok()?, who)
+    let read = |name: &str, scope: &str| {
+        parse_avg10(&fs::read_to_string(Path::new("/proc/pressure").join(name)).ok()?, scope)
     };
     let cpu = read("cpu", "some")?;
     let (io, memory) = (read("io", "full").unwrap_or(0.0), read("memory", "full").unwrap_or(0.0));
@@ -178,8 +181,8 @@ fn load() -> Pressure {
 }
 
 /// Returns the `avg10` percentage from the line `some` or `full`.
-fn parse_avg10(text: &str, who: &str) -> Option<f64> {
-    let line = text.lines().find(|line| line.split(' ').next() == Some(who))?;
+fn parse_avg10(text: &str, scope: &str) -> Option<f64> {
+    let line = text.lines().find(|line| line.split(' ').next() == Some(scope))?;
     line.split(' ').find_map(|word| word.strip_prefix("avg10="))?.parse().ok()
 }
 

@@ -145,7 +145,8 @@ fn save_baseline(group: &Group, generation: u64, used: u64) {
     let text = format!("{generation} {used}");
     if let Ok(dir) = CString::new(group.directory().as_os_str().as_bytes()) {
         // Before Linux 5.7, cgroups have no user attributes, and the next daemon recomputes the
-        // baseline. SAFETY: the call reads two valid C strings and the bytes of `text`.
+        // baseline.
+        // SAFETY: the call reads two valid C strings and the bytes of `text`.
         unsafe {
             libc::setxattr(
                 dir.as_ptr(),
@@ -167,8 +168,11 @@ fn load_baseline(group: &Group, generation: u64) -> Option<u64> {
         libc::getxattr(dir.as_ptr(), BASELINE_XATTR.as_ptr(), text.as_mut_ptr().cast(), text.len())
     };
     let text = std::str::from_utf8(text.get(..usize::try_from(length).ok()?)?).ok()?;
-    let (of, used) = text.split_once(' ')?;
-    (of.parse() == Ok(generation)).then(|| used.parse().ok())?
+    let (stored_generation, used) = text.split_once(' ')?;
+    if stored_generation.parse() != Ok(generation) {
+        return None;
+    }
+    used.parse().ok()
 }
 
 /// Reads the usage of the cgroup `dir`. `limits_dir` is the cgroup that holds its limits and their

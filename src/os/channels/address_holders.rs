@@ -29,8 +29,8 @@ pub(in crate::os) fn find(address: &Address, limit: Duration) -> (Vec<i32>, bool
     let start = thread_cpu_time();
     let in_time = || (thread_cpu_time().saturating_sub(start) < limit).then_some(());
     let mut found = Vec::new();
-    let all = search(address, &mut found, &in_time).is_some();
-    (found, all)
+    let is_complete = search(address, &mut found, &in_time).is_some();
+    (found, is_complete)
 }
 
 fn thread_cpu_time() -> Duration {
@@ -99,9 +99,11 @@ fn conflicting_inet_sockets(
     for table in protocols.iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok()) {
         for line in leading_lines_in_state(BufReader::new(table), state) {
             in_time()?;
-            found.extend(
-                parse_socket(&line).filter(|(own, _)| conflict(*own, wanted)).map(|(_, link)| link),
-            );
+            if let Some((address, link)) = parse_socket(&line)
+                && conflict(address, wanted)
+            {
+                found.insert(link);
+            }
         }
     }
     Some(found)
@@ -139,20 +141,23 @@ fn conflicting_unix_sockets(
     file: &Path,
     in_time: &dyn Fn() -> Option<()>,
 ) -> Option<HashSet<String>> {
-    let there = |line: &str| {
+    let link_if_bound = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let inode = fields.get(6)?;
         let (_, path) = line.split_once(&format!(" {inode} "))?;
         // Skip accepted connections, which show the path of their listening socket.
-        let is_one = fields.get(3) == Some(&UNIX_LISTENING) || fields.get(4) != Some(&STREAM);
-        (Path::new(path) == file && is_one).then(|| socket_link(inode)).flatten()
+        let holds_address =
+            fields.get(3) == Some(&UNIX_LISTENING) || fields.get(4) != Some(&STREAM);
+        if Path::new(path) == file && holds_address { socket_link(inode) } else { None }
     };
     let mut found = HashSet::new();
     let Ok(table) = File::open("/proc/net/unix") else { return Some(found) };
     // A path may not be valid UTF-8.
     for line in BufReader::new(table).split(b'\n').map_while(Result::ok).skip(1) {
         in_time()?;
-        found.extend(there(&String::from_utf8_lossy(&line)));
+        if let Some(link) = link_if_bound(&String::from_utf8_lossy(&line)) {
+            found.insert(link);
+        }
     }
     Some(found)
 }

@@ -215,14 +215,14 @@ impl Client {
 
         let socket = match create_socket(wanted) {
             Err(taken) if taken.raw_os_error() == Some(libc::EADDRINUSE) => {
-                let alone = self.spared_processes(path);
-                let mut inherited = alone.iter().copied().flat_map(copy_sockets_from);
+                let spared = self.spared_processes(path);
+                let mut inherited = spared.iter().copied().flat_map(copy_sockets_from);
                 let socket = inherited.find(|socket| listens_on(socket, &wanted.address));
                 let socket = socket.ok_or_else(|| {
                     step(explain_address_in_use(
                         &wanted.address,
                         taken,
-                        &alone,
+                        &spared,
                         address_holders::CPU_TIME_LIMIT,
                     ))
                 })?;
@@ -248,14 +248,14 @@ impl Client {
                 &[format!("{MARK}={template}#").into_bytes()],
             );
         };
-        let is_its = |group: &&Group| {
+        let is_of_service = |group: &&Group| {
             let place = cgroups.relative_path(group.directory()).unwrap_or_default();
             let service = place.rsplit_once('/').map_or("", |(service, _)| service);
             ChildPath::new(service).planned() == template
         };
         // Ignore the lease here. It is checked when the service starts.
-        let alone = cgroup::spared_groups(&cgroups.all(), |_| true);
-        alone.iter().filter(is_its).flat_map(Group::all_processes).collect()
+        let spared = cgroup::spared_groups(&cgroups.all(), |_| true);
+        spared.iter().filter(is_of_service).flat_map(Group::all_processes).collect()
     }
 
     /// Closes a descriptor here and in the keeper. Returns the socket file that is left to remove,
@@ -292,9 +292,10 @@ impl Client {
             sockets.iter().filter(|wanted| !open.contains_key(&*wanted.key())).collect()
         };
         let process = self.found_generation(path, generation);
-        let Some(pid) = process.map(|f| f.pid).filter(|pid| *pid > 0 && !lost.is_empty()) else {
+        let Some(pid) = process.map(|found| found.pid) else { return };
+        if pid <= 0 || lost.is_empty() {
             return;
-        };
+        }
         for socket in copy_sockets_from(pid) {
             let Some(wanted) = lost.iter().find(|wanted| listens_on(&socket, &wanted.address))
             else {
@@ -332,10 +333,13 @@ fn explain_address_in_use(
     spared: &[i32],
     limit: Duration,
 ) -> io::Error {
-    let (holders, all) = address_holders::find(address, limit);
-    let alone: Vec<String> =
-        holders.iter().filter(|pid| all && spared.contains(pid)).map(ToString::to_string).collect();
-    let remedy = match alone.as_slice() {
+    let (holders, is_complete) = address_holders::find(address, limit);
+    let to_kill: Vec<String> = holders
+        .iter()
+        .filter(|pid| is_complete && spared.contains(pid))
+        .map(ToString::to_string)
+        .collect();
+    let remedy = match to_kill.as_slice() {
         [] => String::new(),
         pids => {
             format!(
@@ -345,8 +349,8 @@ fn explain_address_in_use(
         }
     };
     match process_tree::describe(holders) {
-        Some(who) => {
-            io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}"))
+        Some(description) => {
+            io::Error::new(taken.kind(), format!("Address already in use by {description}{remedy}"))
         }
         None => taken,
     }
@@ -394,11 +398,13 @@ fn listens_on(socket: &OwnedFd, address: &Address) -> bool {
         }
         Address::Stream(text) | Address::Datagram(text) => {
             let stream = matches!(address, Address::Stream(_));
-            let right = if stream { accepts } else { kind == Ok(SockType::Datagram) };
+            let is_right_kind = if stream { accepts } else { kind == Ok(SockType::Datagram) };
             // `UdpSocket` is used only to read the local address, which works for any socket type.
             let bound = socket.try_clone().and_then(|copy| UdpSocket::from(copy).local_addr()).ok();
             let wanted = Address::parse(text).ok();
-            right && bound.is_some() && (bound == wanted || bound == wanted.and_then(ipv4_wildcard))
+            is_right_kind
+                && bound.is_some()
+                && (bound == wanted || bound == wanted.and_then(ipv4_wildcard))
         }
     }
 }

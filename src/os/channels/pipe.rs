@@ -141,7 +141,10 @@ impl LogPipe {
         // user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
 
-        let removed = os.filter(|_| is_new).and_then(|os| find_deleted_fifo(os, &fifo, path));
+        let removed = match os {
+            Some(os) if is_new => find_deleted_fifo(os, &fifo, path),
+            _ => None,
+        };
         let fifo = match &removed {
             Some((file, _)) => proc_fd_path(file),
             None if !is_new => fifo,
@@ -225,7 +228,8 @@ impl LogPipe {
         let (fifo, segment) = files(dir, path);
         // Errors are ignored. A leftover file is small, and the directory does not survive a
         // reboot.
-        let _ = (fs::remove_file(fifo), fs::remove_file(segment));
+        let _ = fs::remove_file(fifo);
+        let _ = fs::remove_file(segment);
     }
 
     /// Removes the directory of a supervisor that no longer exists, if it is empty.
@@ -515,15 +519,15 @@ fn proc_fd_path(file: &File) -> PathBuf {
 /// header, reading starts from the beginning.
 fn first_unconsumed(segment: &File) -> io::Result<(u64, u64)> {
     let end = segment.metadata()?.len();
-    let word = |place| u64::from_le(drain::read_word(segment.as_raw_fd(), place));
+    let word = |offset| u64::from_le(drain::read_word(segment.as_raw_fd(), offset));
     if end < DATA || word(0) != u64::from_le_bytes(MAGIC) {
         return Ok((DATA, 1));
     }
     let consumed = word(drain::CONSUMED);
-    let mark = word(CHECKPOINT);
+    let checkpoint = word(CHECKPOINT);
     let line = word(CHECKPOINT + 8);
-    let place = if mark == 0 { consumed } else { mark };
-    Ok(if (DATA..=end).contains(&place) { (place, line.max(1)) } else { (DATA, line.max(1)) })
+    let offset = if checkpoint == 0 { consumed } else { checkpoint };
+    Ok(if (DATA..=end).contains(&offset) { (offset, line.max(1)) } else { (DATA, line.max(1)) })
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub struct DeadManTimer {
 }
 
 impl DeadManTimer {
-    /// Starts the timer. This process is killed after `lasts`, unless it calls
+    /// Starts the timer. This process is killed after `timeout`, unless it calls
     /// [`DeadManTimer::renew`] first.
     pub fn arm(timeout: Duration) -> io::Result<DeadManTimer> {
         let end = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
@@ -140,7 +140,9 @@ impl BoundCommand {
         let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while let Ok(ended) = waitid(Id::All, peek) {
             match ended.pid() {
-                Some(pid) if pid.as_raw() != self.child.id() as i32 => _ = waitpid(pid, None),
+                Some(pid) if pid.as_raw() != self.child.id() as i32 => {
+                    let _ = waitpid(pid, None);
+                }
                 _ => return,
             }
         }

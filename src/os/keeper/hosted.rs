@@ -169,11 +169,12 @@ fn connect_or(
     options: KeeperOptions,
     start: impl FnOnce() -> Result<OwnedFd, KeeperError>,
 ) -> Result<OwnedFd, KeeperError> {
-    options
-        .keep_services
-        .then(|| woodward_keeper::knock(state).ok())
-        .flatten()
-        .map_or_else(start, Ok)
+    if options.keep_services
+        && let Ok(channel) = woodward_keeper::knock(state)
+    {
+        return Ok(channel);
+    }
+    start()
 }
 
 /// Starts this program as the keeper. `library` is set if woodward is in a shared object, and
@@ -306,9 +307,9 @@ pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
     loop {
         let left = within.saturating_sub(clock::now().since(begin));
         // SAFETY: writes to `poll`.
-        let looked = unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) };
+        let polled = unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) };
         // Keep waiting if one of the program's signal handlers interrupted the call.
-        if looked >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
+        if polled >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
             return;
         }
     }
@@ -399,7 +400,9 @@ fn run_keeper(args: &[OsString]) -> ! {
     let channel = unsafe { OwnedFd::from_raw_fd(channel) };
     let state = PathBuf::from(state);
     let host = Host { state: &state, channel, keeps: keeps == "keeps" };
-    let ready = || drop(status_writer.write_all(&[0]));
+    let ready = || {
+        let _ = status_writer.write_all(&[0]);
+    };
     let directory = state.clone();
     let stand_in = Box::new(move || super::last_stop::begin(directory));
 
@@ -413,7 +416,7 @@ fn run_keeper(args: &[OsString]) -> ! {
     let served = woodward_keeper::host_with_stand_in(host, stand_in, ready, clean_up);
     if let Err(code) = served {
         // Do not remove the state directory, because another program may be using it.
-        drop(status_writer.write_all(&[code]));
+        let _ = status_writer.write_all(&[code]);
         leave(code);
     }
 

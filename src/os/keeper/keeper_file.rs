@@ -46,13 +46,14 @@ pub(in crate::os) fn search(
 ) -> Result<PathBuf, String> {
     // A user can link a privileged program into any directory, so its own directory is not
     // searched.
-    let program = std::env::current_exe().ok().filter(|_| !is_privileged());
+    let program = if is_privileged() { None } else { std::env::current_exe().ok() };
     let beside = |file: Option<&Path>| {
         let directory = file.and_then(Path::parent);
         directory.map(|directory| [directory.join("woodward").join(NAME), directory.join(NAME)])
     };
     let own = beside(library).into_iter().chain(beside(program.as_deref())).flatten();
-    let path = std::env::var_os("PATH").filter(|_| !is_privileged()).unwrap_or_default();
+    let path = if is_privileged() { None } else { std::env::var_os("PATH") };
+    let path = path.unwrap_or_default();
     let on_path = std::env::split_paths(&path).filter(|directory| directory.is_absolute());
     let candidates =
         own.chain(installed.map(Path::to_owned)).chain(on_path.map(|at| at.join(NAME)));

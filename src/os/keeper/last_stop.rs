@@ -223,7 +223,9 @@ struct Process {
 impl Process {
     fn new() -> (Sink, Process) {
         let (sender, events) = mpsc::unbounded_channel();
-        let sink: Sink = Box::new(move |event| drop(sender.send(event)));
+        let sink: Sink = Box::new(move |event| {
+            let _ = sender.send(event);
+        });
         (sink, Process { events, result: Ok(ExitStatus::Unknown) })
     }
 

@@ -17,7 +17,6 @@ use super::slots::{
 use super::socket::{Descriptor, sealed_memfd, send};
 use crate::os::cgroups::cgroup::{Cgroups, Group};
 use crate::os::cgroups::limits;
-use crate::os::cgroups::remover::Remover;
 use crate::os::process::process_tree::{self, MARK, ProcessTree};
 use crate::os::process::program::{self, StartDetails};
 use crate::os::{Launch, Program, Role, Scope, Sink, SpawnError, clock, stage};
@@ -33,6 +32,26 @@ const MAX_IN_FLIGHT: usize = 128;
 
 fn step_failed(step: &str, source: io::Error) -> SpawnError {
     SpawnError::Step { step: step.to_owned(), source }
+}
+
+/// Returns the numbers that these descriptors get in the child.
+fn descriptor_targets(descriptors: &[(RawFd, Arc<OwnedFd>)]) -> Result<Targets, SpawnError> {
+    let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
+    let why =
+        "the service has too many file descriptors to pass, or one of them has a number below 3";
+    Targets::new(&targets).ok_or_else(|| step_failed("descriptors", io::Error::other(why)))
+}
+
+/// Returns the name of a process in the keeper's table.
+fn slot_name(program: &Program, role: Role) -> Result<String, SpawnError> {
+    let name = match role {
+        Role::Main => program.path.to_string(),
+        Role::Helper(number) => format!("{}{HELPER}{number}", program.path),
+    };
+    if name.len() > wire::NAME {
+        return Err(step_failed("start", io::Error::other("path too long")));
+    }
+    Ok(name)
 }
 
 impl Client {
@@ -51,11 +70,12 @@ impl Client {
                 | Order::Signal { .. }
                 | Order::Pong
         );
-        if !(table.corked && small && table.message.has_room()) {
+        let is_batched = table.corked && small;
+        if !is_batched || !table.message.has_room() {
             self.send_batch(table);
         }
         table.message.order(order);
-        if !(table.corked && small) {
+        if !is_batched {
             self.send_or_queue(table, descriptors);
         }
     }
@@ -171,21 +191,27 @@ impl Client {
         if role == Role::Main {
             // A service is being started during a shutdown, so cgroups must no longer be removed in
             // the background.
-            table.remover.take().into_iter().for_each(Remover::finish);
+            if let Some(remover) = table.remover.take() {
+                remover.finish();
+            }
         }
         if program.resources.memory_max.is_some()
-            && let Some(former) = table.children.get(&program.path).filter(|former| former.killed)
+            && let Some(former) = table.children.get(&program.path)
+            && former.killed
+            && let Some(group) = &former.group
+            && !group.was_killed()
         {
             // The previous process may have been OOM-killed. Use a new cgroup, so that the shared
             // memory that it left behind is not charged to the next one.
-            former.group.iter().filter(|group| !group.was_killed()).for_each(Group::mark_killed);
+            group.mark_killed();
         }
 
         let opened = self.enter_generation(table, &program.path, generation, role, *kill);
         let child = table.children.get(&program.path);
         let group = child.and_then(|child| child.group.clone());
         let is_used = opened.is_some() || child.is_some_and(|child| child.killed);
-        let again = is_used.then(|| descriptors.clone());
+        // Another program may have killed a cgroup that was used before. See `retry_in_new_cgroup`.
+        let retry_descriptors = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
         let directory =
             group.as_ref().map(open).transpose().map_err(|e| step_failed("cgroup", e))?;
@@ -195,40 +221,25 @@ impl Client {
         let (mut image, mut variables) = program::image(program, &file)?;
         let watch =
             self.add_stage(program, &mut image, &mut variables, descriptors, groups_of_v1)?;
-        let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
-        let targets = Targets::new(&targets).ok_or_else(|| {
-            step_failed(
-                "descriptors",
-                io::Error::other(
-                    "the service has too many file descriptors to pass, or one of them has a number below 3",
-                ),
-            )
-        })?;
-
-        let mut text = Vec::new();
+        let targets = descriptor_targets(descriptors)?;
+        let mut added_variables = Vec::new();
         for (name, value) in additions.iter() {
-            text.extend_from_slice(format!("{name}={value}\0").as_bytes());
+            added_variables.extend_from_slice(format!("{name}={value}\0").as_bytes());
         }
         if group.is_none() {
-            text.extend_from_slice(format!("{MARK}={}#{generation}\0", program.path).as_bytes());
+            added_variables
+                .extend_from_slice(format!("{MARK}={}#{generation}\0", program.path).as_bytes());
         }
         let image = image.encode_with(variables.iter().copied());
-
-        let name = match role {
-            Role::Main => program.path.to_string(),
-            Role::Helper(number) => format!("{}{HELPER}{number}", program.path),
-        };
-        if name.len() > wire::NAME {
-            return Err(step_failed("start", io::Error::other("path too long")));
-        }
-
+        let name = slot_name(program, role)?;
         let name = name.as_bytes();
         let with_output = output.is_some();
         let in_file = table.starts_in_flight() >= MAX_IN_FLIGHT || image.len() > wire::IMAGE;
         let mut attached = Vec::new();
         // Send the acknowledgement, the definition and the start in one message, so that the keeper
         // wakes up only once.
-        if !table.message.has_room_for(text.len() + if in_file { 0 } else { image.len() }) {
+        let inline_image = if in_file { 0 } else { image.len() };
+        if !table.message.has_room_for(added_variables.len() + inline_image) {
             self.send_batch(table);
         }
         if in_file {
@@ -247,12 +258,18 @@ impl Client {
         attached.extend(output.clone().map(Descriptor::Shared));
 
         let cgroup = directory.is_some();
-        table.message.order(&Order::Spawn { slot, generation, cgroup, targets, additions: &text });
+        table.message.order(&Order::Spawn {
+            slot,
+            generation,
+            cgroup,
+            targets,
+            additions: &added_variables,
+        });
         attached.extend(directory.map(Descriptor::Shared));
         attached.extend(descriptors.drain(..).map(|(_, fd)| Descriptor::Shared(fd)));
         self.send_or_queue(table, attached);
 
-        let retry = again.map(|descriptors| Launch {
+        let retry = retry_descriptors.map(|descriptors| Launch {
             program: program.clone(),
             generation,
             role,
@@ -307,8 +324,12 @@ impl Client {
 
         stage::wrap(image, variables, program, free, free + 1);
         descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
-        descriptors.extend(errors.map(|errors| (free + 2, errors)));
-        descriptors.extend(input.map(|input| (free + 3, input)));
+        if let Some(errors) = errors {
+            descriptors.push((free + 2, errors));
+        }
+        if let Some(input) = input {
+            descriptors.push((free + 3, input));
+        }
         Ok(Some(ours))
     }
 
@@ -323,10 +344,10 @@ impl Client {
         else {
             return false;
         };
-        let again = place.defined.as_mut().and_then(|defined| defined.retry.take());
-        let Some(again) = again else { return false };
+        let retry = place.defined.as_mut().and_then(|defined| defined.retry.take());
+        let Some(retry) = retry else { return false };
         let child =
-            table.children.get(&again.program.path).filter(|child| child.generation == generation);
+            table.children.get(&retry.program.path).filter(|child| child.generation == generation);
         // If woodward itself killed the cgroup, the kill was intended.
         let Some(group) =
             child.and_then(|child| child.group.as_ref()).filter(|group| !group.was_killed())
@@ -342,7 +363,7 @@ impl Client {
         // The keeper accepts each generation only once per slot, so free the slot first.
         self.release_slot(&mut table, slot);
         drop(table);
-        self.launch(Launch { sink, ..again });
+        self.launch(Launch { sink, ..retry });
         true
     }
 
@@ -365,31 +386,33 @@ impl Client {
         let mut opened = None;
         if child.generation != generation {
             // Spared processes must not be mistaken for processes of the next generation.
-            let all_end = child.kill != KillMode::Process && kill != KillMode::Process;
+            let spares_nothing = child.kill != KillMode::Process && kill != KillMode::Process;
             let is_empty = |group: &Group| child.empty || group.is_empty();
-            let may_stay =
-                |group: &&Group| all_end && !self.lease.is_bound(path) && is_empty(group);
-            opened = child.group.as_ref().filter(may_stay).and_then(Group::open_for_reuse);
-            let stays = opened.is_some();
-            let again = child.group.take_if(|_| stays);
+            let may_reuse =
+                |group: &&Group| spares_nothing && !self.lease.is_bound(path) && is_empty(group);
+            opened = child.group.as_ref().filter(may_reuse).and_then(Group::open_for_reuse);
+            let is_reused = opened.is_some();
+            let reused = if is_reused { child.group.take() } else { None };
 
             let new = |cgroups: &Cgroups| match kill {
                 KillMode::Process => cgroups.nested_group(path, generation),
                 KillMode::Mixed | KillMode::Group => cgroups.group(path, generation),
             };
-            let group = again.or_else(|| self.cgroups.as_ref().map(new));
+            let group = reused.or_else(|| self.cgroups.as_ref().map(new));
 
             let former = child.group.take();
             let home = group.as_ref().map(Group::limits_dir);
             let left_home =
                 former.as_ref().map(Group::limits_dir).filter(|former| Some(*former) != home);
-            let starved = left_home.and_then(limits::oom_kills_in).unwrap_or(0);
-            table.stale.extend(former);
+            let oom_kills = left_home.and_then(limits::oom_kills_in).unwrap_or(0);
+            if let Some(former) = former {
+                table.stale.push(former);
+            }
             **child = GenerationState {
                 group,
-                cpu_before: (!stays).then_some(0),
-                reused_since: stays.then(clock::now),
-                oom_kills_before: child.oom_kills_before + starved,
+                cpu_before: (!is_reused).then_some(0),
+                reused_since: is_reused.then(clock::now),
+                oom_kills_before: child.oom_kills_before + oom_kills,
                 ..GenerationState::new(generation, kill)
             };
         }
@@ -414,8 +437,9 @@ impl Client {
         let mut table = self.lock();
         // Skip a service that has been forgotten and has no slot, because its PID may have been
         // reused.
-        let slot = table.find(path, Role::Main).filter(|_| !table.children.contains_key(path));
-        if let Some(slot) = slot {
+        if let Some(slot) = table.find(path, Role::Main)
+            && !table.children.contains_key(path)
+        {
             let generation = table.slots[slot as usize].generation;
             self.track_found_generation(&mut table, path, generation);
         }
@@ -462,7 +486,9 @@ impl Client {
         child.all_signalled |= scope == Scope::All;
         let group = child.group.clone();
         let slot = table.find(path, role);
-        slot.inspect(|&slot| table.cancel_retry(slot));
+        if let Some(slot) = slot {
+            table.cancel_retry(slot);
+        }
         match (scope, group) {
             (Scope::All, Some(group)) => group.signal(signal),
             _ => {
@@ -506,7 +532,10 @@ impl Client {
         self.cancel_waiting(&mut table, path, generation, Some(Role::Main));
         let is_current =
             table.children.get(path).is_some_and(|child| child.generation == generation);
-        let Some(slot) = table.find(path, Role::Main).filter(|_| is_current) else { return };
+        if !is_current {
+            return;
+        }
+        let Some(slot) = table.find(path, Role::Main) else { return };
 
         table.cancel_retry(slot);
         let order = Order::Signal { slot, generation, signal: signal as u8, group: true };
@@ -541,16 +570,16 @@ impl Client {
             return;
         };
         child.leftover_stop = None;
-        let everything = child.kill != KillMode::Process;
-        let group = child.group.clone().filter(|_| everything);
-        if everything && group.is_none() {
+        let kills_all = child.kill != KillMode::Process;
+        let group = if kills_all { child.group.clone() } else { None };
+        if kills_all && group.is_none() {
             // The keeper can signal the process group only while the main process is alive.
             spawn(self.process_set(path, child).wait_until_empty(true));
         }
         if let Some(slot) = table.find(path, Role::Main) {
             let signal = libc::SIGKILL as u8;
             let order =
-                Order::Signal { slot, generation, signal, group: everything && group.is_none() };
+                Order::Signal { slot, generation, signal, group: kills_all && group.is_none() };
             self.send_request(&mut table, &order, Vec::new());
             self.mark_exit_delivered(&mut table, slot, generation);
             if table.slots[slot as usize].sink.is_none() {
@@ -571,23 +600,24 @@ impl Client {
             && let Some(found) = self.found_generation(path, generation).or_else(hook)
         {
             let group = table.found_groups.remove(path);
-            let is_alone = found.ended.is_some() && group.as_ref().is_some_and(Group::is_spared);
-            let kill = if is_alone { KillMode::Process } else { KillMode::Mixed };
+            let is_spared = found.ended.is_some() && group.as_ref().is_some_and(Group::is_spared);
+            let kill = if is_spared { KillMode::Process } else { KillMode::Mixed };
             self.enter_generation(table, &found.path, generation, Role::Main, kill);
             if let Some(child) = table.children.get_mut(path) {
                 child.group = group;
                 // Only the earlier daemon knew whether the cgroup was killed, so assume that it
                 // was.
-                child.group.iter().for_each(Group::mark_killed);
+                if let Some(group) = &child.group {
+                    group.mark_killed();
+                }
                 // A cgroup that was created for this generation contains no earlier CPU time.
                 let is_its_own =
                     child.group.as_ref().and_then(Group::created_for) == Some(generation);
                 child.cpu_before = is_its_own.then_some(0);
                 // The session keeps the ID of the first main process, even after the main process
                 // has changed.
-                child.leader = Some(process_tree::session(found.pid))
-                    .filter(|&session| session > 0)
-                    .unwrap_or(found.pid);
+                let session = process_tree::session(found.pid);
+                child.leader = if session > 0 { session } else { found.pid };
             }
         }
     }
@@ -605,8 +635,8 @@ impl Client {
     /// See [`crate::os::Os::acknowledge`].
     pub fn acknowledge(&self, path: &str, generation: u64) {
         let mut table = self.lock();
-        let slot = table.find(path, Role::Main);
-        if let Some(slot) = slot.filter(|&slot| table.slots[slot as usize].generation == generation)
+        if let Some(slot) = table.find(path, Role::Main)
+            && table.slots[slot as usize].generation == generation
         {
             self.ack_if_due(&mut table, slot);
         }
@@ -714,9 +744,9 @@ impl Client {
         }
         table.set_sink(slot, Some(sink));
         let place = &table.slots[slot as usize];
-        let ended = place.exit.filter(|_| place.stage == SlotState::Ended);
+        let ended = if place.stage == SlotState::Ended { place.exit } else { None };
         let _ = self.inbox.send(LocalEvent::Adopted(slot, generation, ended));
-        Some(found.pid).filter(|_| ended.is_none())
+        ended.is_none().then_some(found.pid)
     }
 
     /// See [`crate::os::Os::follow`].
@@ -727,23 +757,22 @@ impl Client {
         let mut table = self.lock();
         let Some(slot) = table.find(path, Role::Main) else { return false };
         let place = &mut table.slots[slot as usize];
-        let lives = matches!(place.stage, SlotState::Requested | SlotState::Running)
+        let is_alive = matches!(place.stage, SlotState::Requested | SlotState::Running)
             && place.generation == generation;
-        if lives && place.pid != pid {
+        if is_alive && place.pid != pid {
             place.pending_main_pid = Some(pid);
             self.send_request(&mut table, &Order::Follow { slot, generation, pid }, Vec::new());
         }
-        lives
+        is_alive
     }
 
     /// See [`crate::os::Os::release_main_slot`].
     pub fn release_main_slot(&self, path: &str, generation: u64) {
         let mut table = self.lock();
-        let slot = table.find(path, Role::Main);
-        if let Some(slot) = slot.filter(|&slot| {
-            let place = &table.slots[slot as usize];
-            place.generation == generation && place.stage == SlotState::Idle
-        }) {
+        if let Some(slot) = table.find(path, Role::Main)
+            && table.slots[slot as usize].generation == generation
+            && table.slots[slot as usize].stage == SlotState::Idle
+        {
             self.ack_if_due(&mut table, slot);
             self.release_slot(&mut table, slot);
         }
@@ -762,8 +791,9 @@ impl Client {
         if generation.is_some_and(|generation| now.is_some_and(|now| now != generation)) {
             return;
         }
-        let idle = |table: &Table, slot: u32| table.slots[slot as usize].stage == SlotState::Idle;
-        if let Some(slot) = table.find(path, Role::Main).filter(|&slot| idle(&table, slot)) {
+        if let Some(slot) = table.find(path, Role::Main)
+            && table.slots[slot as usize].stage == SlotState::Idle
+        {
             self.release_slot(&mut table, slot);
         }
         self.release_latest_hook(&mut table, path);
@@ -790,7 +820,9 @@ impl Client {
     /// See [`crate::os::Os::exit`].
     pub fn exit(&self, code: u8) {
         let remover = self.lock().remover.take();
-        remover.into_iter().for_each(Remover::finish);
+        if let Some(remover) = remover {
+            remover.finish();
+        }
         // Remove the known cgroups first, so that the scan below has fewer directories to read.
         for group in self.lock().children.values().filter_map(|child| child.group.as_ref()) {
             group.remove_with_limits();
@@ -800,8 +832,8 @@ impl Client {
         }
         // If the keeper has died, the services keep running and still need their sockets and
         // limits.
-        let keeper = self.lock().signal_sender.is_some();
-        if keeper {
+        let is_keeper_alive = self.lock().signal_sender.is_some();
+        if is_keeper_alive {
             self.limits.clear();
             self.close_sockets();
         }

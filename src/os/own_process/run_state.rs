@@ -25,10 +25,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Calls `on_removal` shortly after each deletion in this directory. Before that, it recreates the
 /// directory and the cgroup location file if possible. Returns if inotify is unavailable.
 pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
-    let note = directory.join(cgroup::LOCATION_FILE);
-    let groups = fs::read(&note);
+    let location_file = directory.join(cgroup::LOCATION_FILE);
+    let location = fs::read(&location_file);
     let mut watched = watch_removals(&directory);
-    let mut open = public_ancestors(&directory);
+    let mut public = public_ancestors(&directory);
     let mut _kept = keep_from_ageing(&directory);
 
     loop {
@@ -44,16 +44,18 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
         }
 
         let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-        open.iter().for_each(restore_permissions);
-        open = public_ancestors(&directory);
+        for ancestor in &public {
+            restore_permissions(ancestor);
+        }
+        public = public_ancestors(&directory);
         _kept = keep_from_ageing(&directory);
 
         // Watch first, so that a deletion during the repair is not missed.
         watched = watch_removals(&directory);
-        if let Ok(groups) = &groups
-            && !note.exists()
+        if let Ok(location) = &location
+            && !location_file.exists()
         {
-            let _ = fs::write(&note, groups);
+            let _ = fs::write(&location_file, location);
         }
         on_removal();
     }

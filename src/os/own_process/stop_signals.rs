@@ -92,7 +92,8 @@ fn deliver(signal: i32, replaced: &libc::sigaction, is_shared: bool) {
     if nix::unistd::getpid().as_raw() != READER.load(Ordering::Relaxed) {
         if !is_shared && replaced.sa_sigaction == libc::SIG_DFL {
             // A forked process is terminated when the handler returns, as it would be without
-            // woodward. SAFETY: the calls are async-signal-safe and take no pointers.
+            // woodward.
+            // SAFETY: the calls are async-signal-safe and take no pointers.
             unsafe {
                 libc::signal(signal, libc::SIG_DFL);
                 libc::raise(signal);

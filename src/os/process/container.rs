@@ -58,7 +58,9 @@ pub(crate) fn wrapped_by(main: i32) -> Wrapped {
 #[cfg(feature = "full")]
 pub(crate) fn name_wrapper() {
     // Without the name, the service is only measured as an ordinary one.
-    let _ = std::ffi::CString::new(WRAPPER_NAME).map(|name| nix::sys::prctl::set_name(&name));
+    if let Ok(name) = std::ffi::CString::new(WRAPPER_NAME) {
+        let _ = nix::sys::prctl::set_name(&name);
+    }
 }
 
 /// Makes the container's first process known for the rest of this wrapper's life. `None` means that
@@ -89,7 +91,10 @@ pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
         fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup"))
             .is_ok_and(|groups| groups.contains(id))
     };
-    let all = fs::read_dir("/proc").ok().filter(|_| has_container_id(id))?.flatten();
+    if !has_container_id(id) {
+        return None;
+    }
+    let all = fs::read_dir("/proc").ok()?.flatten();
     if is_member(&pid) {
         return Some(pid);
     }
@@ -194,7 +199,8 @@ pub(crate) fn move_to_parent_cgroups(pid: i32) {
             ),
         };
         // A hierarchy that this user cannot write to is not one in which the service is stopped.
-        let _ =
-            directory.map(|directory| fs::write(directory.join("cgroup.procs"), pid.to_string()));
+        if let Some(directory) = directory {
+            let _ = fs::write(directory.join("cgroup.procs"), pid.to_string());
+        }
     }
 }

@@ -131,7 +131,9 @@ impl CredentialStore {
         let mut result = self.existing_root().ok_or_else(|| io::Error::from(ErrorKind::NotFound));
         for root in &self.roots {
             result = result.or_else(|_| {
-                root.parent().map(prepare_base).transpose()?;
+                if let Some(base) = root.parent() {
+                    prepare_base(base)?;
+                }
                 DirBuilder::new().mode(0o700).create(root)?;
                 fs::set_permissions(root, Permissions::from_mode(0o711))?;
                 Ok(root)

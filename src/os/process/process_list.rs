@@ -29,7 +29,9 @@ impl Cgroups {
             let text =
                 std::fs::read_to_string(group.directory().join("cgroup.procs")).unwrap_or_default();
             let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
-            if let (false, Some(place)) = (pids.is_empty(), self.relative_path(group.directory())) {
+            if !pids.is_empty()
+                && let Some(place) = self.relative_path(group.directory())
+            {
                 found.push((place, pids));
             }
         }

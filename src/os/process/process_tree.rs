@@ -95,9 +95,11 @@ impl ProcessTree {
             if left.as_ref().is_ok_and(Vec::is_empty) {
                 return;
             }
-            for pid in left.into_iter().flatten().filter(|_| kill) {
-                // A negative PID is a process group.
-                woodward_keeper::kill(pid.abs(), libc::SIGKILL, pid < 0);
+            if kill && let Ok(left) = left {
+                for pid in left {
+                    // A negative PID is a process group.
+                    woodward_keeper::kill(pid.abs(), libc::SIGKILL, pid < 0);
+                }
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(1));

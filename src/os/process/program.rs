@@ -102,9 +102,10 @@ fn login_environment(
     identity: &Identity,
     given: &[(String, String)],
 ) -> Result<Vec<(String, String)>, SpawnError> {
-    let Some(written) = identity.user.as_ref().filter(|_| !identity.skips_login) else {
+    let Some(written) = &identity.user else { return Ok(Vec::new()) };
+    if identity.skips_login {
         return Ok(Vec::new());
-    };
+    }
     let user = find_user(written)?;
     let login = accounts::login(user.uid)
         .map_err(|source| SpawnError::Step { step: format!("user {written}"), source })?;
@@ -117,7 +118,7 @@ fn login_environment(
         ("HOME", Some(home)),
         ("LOGNAME", Some(name.clone())),
         ("PATH", Some(DEFAULT_PATH.to_owned())),
-        ("SHELL", Some(shell).filter(|_| has_login_shell)),
+        ("SHELL", has_login_shell.then_some(shell)),
         ("USER", Some(name)),
     ];
     let missing = all.into_iter().filter(|(name, _)| !given.iter().any(|(given, _)| given == name));
@@ -131,19 +132,20 @@ pub(in crate::os) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, Spa
         return Ok(None);
     }
     let user = user.as_deref().map(find_user).transpose()?;
-    let own = (Uid::effective().as_raw(), Gid::effective().as_raw());
-    let uid = user.as_ref().map_or(own.0, |u| u.uid);
+    let own_uid = Uid::effective().as_raw();
+    let own_gid = Gid::effective().as_raw();
+    let uid = user.as_ref().map_or(own_uid, |u| u.uid);
     let gid = match (group.as_deref(), &user) {
         (Some(name), _) => find_group(name)?,
         (None, Some(user)) => user.gid,
-        (None, None) => own.1,
+        (None, None) => own_gid,
     };
-
     // A container's runtime chooses the groups, and often takes away the right to change them.
     let asks_for_no_change =
-        uid == own.0 && (group.is_none() || gid == own.1) && supplementary_groups.is_empty();
+        uid == own_uid && (group.is_none() || gid == own_gid) && supplementary_groups.is_empty();
+    let is_own_unprivileged_group = own_uid != 0 && gid == own_gid;
     if asks_for_no_change
-        && (identity.skips_login || own.0 != 0 && gid == own.1 || !can_set_groups())
+        && (identity.skips_login || is_own_unprivileged_group || !can_set_groups())
     {
         return Ok(None);
     }
@@ -269,8 +271,10 @@ fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u6
     if is_allowed(hard) {
         return (resource, soft, hard);
     }
-    let files =
-        fs::read_to_string("/proc/sys/fs/nr_open").ok().filter(|_| what == Resource::Nofile);
+    let files = match what {
+        Resource::Nofile => fs::read_to_string("/proc/sys/fs/nr_open").ok(),
+        _ => None,
+    };
     let files = files
         .and_then(|text| text.trim().parse().ok())
         .filter(|most| *most < hard && is_allowed(*most));
@@ -367,7 +371,10 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
         }
         Some(Step::Execute) => {
             let whole = directory.join(&attempt.file);
-            match (errno, (errno == libc::ENOENT).then(|| interpreter(&whole)).flatten()) {
+            // Linux also reports ENOENT for a file whose interpreter is missing.
+            let missing_interpreter =
+                if errno == libc::ENOENT { interpreter(&whole) } else { None };
+            match (errno, missing_interpreter) {
                 // The daemon sees both files, so the service has another view of the file system.
                 (_, Some(interpreter))
                     if ["/tmp", "/var/tmp"].iter().any(|tmp| whole.starts_with(tmp))

@@ -72,7 +72,7 @@ impl Passing {
     pub fn run(mut self, mut look: impl FnMut(&[u8])) {
         raise_priority();
         let mut buffer = vec![0; BUFFER_SIZE];
-        let mut way = WriteMode::AsProcess(self.main);
+        let mut mode = WriteMode::AsProcess(self.main);
         loop {
             let _ =
                 poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
@@ -81,7 +81,7 @@ impl Passing {
                 Ok(0) => break,
                 Ok(n) => {
                     look(&buffer[..n]);
-                    way = forward(self.to, way, &buffer[..n]);
+                    mode = forward(self.to, mode, &buffer[..n]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => break,
@@ -122,14 +122,14 @@ enum WriteMode {
 }
 
 /// Writes as much of `text` as the destination accepts, and returns the mode to use next time.
-fn forward(to: RawFd, mut way: WriteMode, mut text: &[u8]) -> WriteMode {
+fn forward(to: RawFd, mut mode: WriteMode, mut text: &[u8]) -> WriteMode {
     use nix::errno::Errno::{EAGAIN, EINTR};
     while !text.is_empty() {
-        let written = match way {
+        let written = match mode {
             WriteMode::AsProcess(pid) => write_as(to, pid, text),
             WriteMode::Plain => write(borrowed(to), text),
         };
-        match (written, way) {
+        match (written, mode) {
             (Ok(n), _) => text = &text[n..],
             (Err(EINTR), _) => {}
             (Err(EAGAIN), _) => {
@@ -138,11 +138,11 @@ fn forward(to: RawFd, mut way: WriteMode, mut text: &[u8]) -> WriteMode {
             }
             // The destination is not a socket, the privilege is missing, or the process has exited.
             // Write the lines without credentials instead.
-            (Err(_), WriteMode::AsProcess(_)) => way = WriteMode::Plain,
+            (Err(_), WriteMode::AsProcess(_)) => mode = WriteMode::Plain,
             (Err(_), WriteMode::Plain) => break,
         }
     }
-    way
+    mode
 }
 
 fn write_as(to: RawFd, pid: i32, text: &[u8]) -> nix::Result<usize> {

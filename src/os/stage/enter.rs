@@ -77,12 +77,8 @@ fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
     ))
 }
 
-fn set_up_and_exec(
-    daemon: &mut UnixStream,
-    args: impl Iterator<Item = OsString>,
-) -> Result<Infallible, StageError> {
-    let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
-
+/// Moves the descriptors that replace standard input and standard error into their places.
+fn replace_standard_descriptors(settings: &Settings) -> Result<(), StageError> {
     for (passed, standard) in
         [(settings.input, libc::STDIN_FILENO), (settings.errors, libc::STDERR_FILENO)]
     {
@@ -95,6 +91,37 @@ fn set_up_and_exec(
         };
         check(moved).map_err(StageError::at_step(Step::Descriptors))?;
     }
+    Ok(())
+}
+
+/// Enters the service's working directory. `here` is the stage's own, from before the mounts.
+fn enter_working_directory(
+    settings: &Settings,
+    here: Option<std::path::PathBuf>,
+) -> Result<(), StageError> {
+    match (&settings.directory, &settings.mounts) {
+        (Some(directory), _) => {
+            std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
+        }
+        // Enter the working directory again. The current one refers to the old mounts, through
+        // which everything would be writable.
+        (None, Some(_)) => {
+            let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
+            if !stays {
+                std::env::set_current_dir("/").map_err(StageError::at_step(Step::Directory))?;
+            }
+        }
+        (None, None) => {}
+    }
+    Ok(())
+}
+
+fn set_up_and_exec(
+    daemon: &mut UnixStream,
+    args: impl Iterator<Item = OsString>,
+) -> Result<Infallible, StageError> {
+    let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
+    replace_standard_descriptors(&settings)?;
     if settings.input.is_some() && io::stdin().is_terminal() {
         take_terminal(&settings).map_err(StageError::custom("terminal"))?;
     }
@@ -149,22 +176,7 @@ fn set_up_and_exec(
             )));
         }
     }
-
-    match (&settings.directory, &settings.mounts) {
-        (Some(directory), _) => {
-            std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
-        }
-        // Enter the working directory again. The current one refers to the old mounts, through
-        // which everything would be writable.
-        (None, Some(_)) => {
-            let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
-            if !stays {
-                std::env::set_current_dir("/").map_err(StageError::at_step(Step::Directory))?;
-            }
-        }
-        (None, None) => {}
-    }
-
+    enter_working_directory(&settings, here)?;
     if settings.no_new_privileges || !settings.read_only.is_empty() {
         // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })

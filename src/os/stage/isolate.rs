@@ -213,7 +213,7 @@ unsafe extern "C" {
 /// Sets `LISTEN_PID` to the service's PID in the namespace. The keeper has set it to the warden's
 /// PID.
 fn update_listen_pid() {
-    const WRAPPER_NAME: &[u8] = b"LISTEN_PID=";
+    const PREFIX: &[u8] = b"LISTEN_PID=";
     let own = format!("{}\0", std::process::id());
     // SAFETY: the process has only one thread, and the length check ensures that the new value fits
     // into the old one.
@@ -221,12 +221,10 @@ fn update_listen_pid() {
         let mut at = environ;
         while !at.is_null() && !(*at).is_null() {
             let variable = std::ffi::CStr::from_ptr(*at).to_bytes();
-            if variable.starts_with(WRAPPER_NAME)
-                && variable.len() + 1 >= WRAPPER_NAME.len() + own.len()
-            {
+            if variable.starts_with(PREFIX) && variable.len() + 1 >= PREFIX.len() + own.len() {
                 std::ptr::copy_nonoverlapping(
                     own.as_ptr(),
-                    (*at).add(WRAPPER_NAME.len()).cast(),
+                    (*at).add(PREFIX.len()).cast(),
                     own.len(),
                 );
             }

@@ -127,7 +127,9 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
             }
             attach(&tree, &path)?;
         }
-        log_link.map_or(Ok(()), |to| symlink(to, &log))?;
+        if let Some(target) = log_link {
+            symlink(target, &log)?;
+        }
         LINKS.iter().try_for_each(|(name, to)| symlink(to, dev.join(name)))
     };
     build_private_dev().map_err(StageError::custom("private devices"))?;

@@ -32,11 +32,13 @@ struct CapSets {
 pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     let failed = || StageError::custom("capabilities");
     // SAFETY: the call takes no arguments.
-    let root = unsafe { libc::geteuid() } == 0;
+    let is_root = unsafe { libc::geteuid() } == 0;
     let listed = settings.capabilities.as_deref();
-    let runs_as_root = settings.ids.as_ref().map_or(root, |(uid, ..)| *uid == 0);
+    let runs_as_root = settings.ids.as_ref().map_or(is_root, |(uid, ..)| *uid == 0);
 
-    if let (Some(listed), true) = (listed, root) {
+    if let Some(listed) = listed
+        && is_root
+    {
         for capability in (0..=MAX_CAPABILITY).filter(|capability| !listed.contains(capability)) {
             // SAFETY: the call takes no pointers.
             let dropped = unsafe {
@@ -70,7 +72,7 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     }
 
     let Some(listed) = listed else { return Ok(()) };
-    if !root && !listed.is_empty() {
+    if !is_root && !listed.is_empty() {
         return Err(failed()(io::Error::from_raw_os_error(libc::EPERM)));
     }
 
@@ -88,7 +90,10 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     check(unsafe { libc::syscall(libc::SYS_capset, &raw const head, sets.as_ptr()) })
         .map_err(failed())?;
 
-    for &capability in listed.iter().filter(|_| !runs_as_root) {
+    if runs_as_root {
+        return Ok(());
+    }
+    for &capability in listed {
         let raise = libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong;
         // SAFETY: the call takes no pointers.
         check(unsafe {

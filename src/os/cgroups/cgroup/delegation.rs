@@ -40,9 +40,10 @@ pub fn lent() -> Option<String> {
 /// delegated cgroup `name`, because a cgroup above it contains processes. woodward leaves its own
 /// cgroup only to enforce a limit.
 pub(crate) fn is_controller_blocked(name: &str, controller: Controller) -> bool {
-    let Some(dir) = directory_of(name).filter(|_| *controller.home() == Home::V2) else {
+    let Some(dir) = directory_of(name) else { return false };
+    if *controller.home() != Home::V2 {
         return false;
-    };
+    }
     let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir));
 
     // The root of the hierarchy has no type, and may contain processes.
@@ -80,9 +81,11 @@ pub fn has_guests() -> Option<bool> {
 pub fn kill_with(pid: i32) {
     // Kill the whole delegated cgroup, because the container is not in the same leaf as its
     // wrapper.
-    let group = lent().and_then(|name| Some(directory_of(&name)?.join("cgroup.kill")));
+    let kill_file = lent().and_then(|name| Some(directory_of(&name)?.join("cgroup.kill")));
     while !crate::os::process::process_tree::ends_within(pid, Duration::from_secs(3600)) {}
-    let _ = group.map(|kill| fs::write(kill, "1"));
+    if let Some(kill_file) = kill_file {
+        let _ = fs::write(kill_file, "1");
+    }
 }
 
 /// Removes the cgroups that a container runtime has left at and below this path in the v1

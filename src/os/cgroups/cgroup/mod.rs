@@ -285,8 +285,9 @@ pub(in crate::os) fn spared_groups(
 ) -> Vec<Group> {
     let groups = all.iter().filter_map(|mark| {
         let group = Group::new(mark.directory().parent()?.to_owned());
-        let by_right = mark.directory().ends_with(SPARED_UNDER_LEASE) && has_lease(&group);
-        (by_right || mark.directory().ends_with(SPARED)).then_some(group)
+        let is_spared_under_lease =
+            mark.directory().ends_with(SPARED_UNDER_LEASE) && has_lease(&group);
+        (is_spared_under_lease || mark.directory().ends_with(SPARED)).then_some(group)
     });
     groups.filter(|group| !group.is_empty()).collect()
 }
@@ -365,7 +366,10 @@ impl Group {
 
     /// Returns the cgroup directory that holds the limits.
     pub fn limits_dir(&self) -> &Path {
-        self.directory().parent().filter(|_| self.0.is_nested).unwrap_or(self.directory())
+        match self.directory().parent() {
+            Some(parent) if self.0.is_nested => parent,
+            _ => self.directory(),
+        }
     }
 
     /// Opens this empty cgroup for the next generation. Returns `None` if it cannot be reused: it
@@ -519,12 +523,10 @@ impl Group {
     /// an isolated service get only SIGKILL, because they would forward any other signal a
     /// second time.
     pub fn signal(&self, signal: i32) {
-        for pid in self
-            .all_processes()
-            .into_iter()
-            .filter(|&pid| signal == libc::SIGKILL || !is_warden(pid))
-        {
-            woodward_keeper::kill(pid, signal, false);
+        for pid in self.all_processes() {
+            if signal == libc::SIGKILL || !is_warden(pid) {
+                woodward_keeper::kill(pid, signal, false);
+            }
         }
     }
 

@@ -154,9 +154,9 @@ impl NotifyServer {
             on_unauthorized: Mutex::new(Box::new(on_unauthorized)),
         });
 
-        let hearing = Arc::downgrade(&subscribers);
+        let weak_subscribers = Arc::downgrade(&subscribers);
         os.set_notify_flush(move |path| {
-            let Some(subscribers) = hearing.upgrade() else { return };
+            let Some(subscribers) = weak_subscribers.upgrade() else { return };
             subscribers.retry_deferred();
             // Most services do not use sd_notify, and each socket costs a system call.
             if !subscribers.lock().contains_key(path) {
@@ -165,18 +165,18 @@ impl NotifyServer {
 
             let sockets = subscribers.sockets().clone();
             for socket in sockets.iter().filter_map(Weak::upgrade) {
-                let heard = |_: &usize| {
-                    Message::receive(socket.as_raw_fd())
-                        .map(|m| subscribers.handle_message(m))
-                        .is_ok()
-                };
-                (0..MAX_FLUSH).take_while(heard).for_each(drop);
+                for _ in 0..MAX_FLUSH {
+                    let Ok(message) = Message::receive(socket.as_raw_fd()) else { break };
+                    subscribers.handle_message(message);
+                }
             }
         });
 
         let shared =
             Shared { names, closed: AtomicBool::new(false), tasks: Mutex::default(), subscribers };
-        sockets.into_iter().try_for_each(|socket| shared.serve(socket))?;
+        for socket in sockets {
+            shared.serve(socket)?;
+        }
         Ok(NotifyServer { shared: Arc::new(shared) })
     }
 
@@ -185,8 +185,8 @@ impl NotifyServer {
     pub(crate) fn restorer(&self) -> impl Fn() + Send + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || {
-            if let Some(shared) =
-                shared.upgrade().filter(|shared| !shared.closed.load(Ordering::Relaxed))
+            if let Some(shared) = shared.upgrade()
+                && !shared.closed.load(Ordering::Relaxed)
             {
                 shared.restore();
             }
@@ -261,7 +261,9 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.tasks().iter().for_each(AbortHandle::abort);
+        for task in self.tasks().iter() {
+            task.abort();
+        }
         self.names.remove();
     }
 }
@@ -282,15 +284,19 @@ impl Subscribers {
         let pid = message.pid;
         let is_gone = pid > 0 && !Path::new(&format!("/proc/{pid}")).exists();
         let may_be_known_soon = is_gone || self.os.client.may_have_unknown_pid();
-        let mut early = self.deferred();
-        if !may_be_known_soon || early.len() >= MAX_DEFERRED {
-            drop(early);
+        let mut deferred = self.deferred();
+        if !may_be_known_soon || deferred.len() >= MAX_DEFERRED {
+            drop(deferred);
             return self.reject(&message);
         }
         // Limit the descriptors that are kept, so that unknown senders cannot exhaust them. A live
         // sender waits for at most one, and an exited sender for none.
-        message.descriptors.truncate(usize::from(!is_gone));
-        early.push(message);
+        if is_gone {
+            message.descriptors.clear();
+        } else {
+            message.descriptors.truncate(1);
+        }
+        deferred.push(message);
         let subscribers = Arc::downgrade(self);
         spawn(async move {
             tokio::time::sleep(DEFER_TIMEOUT).await;
@@ -305,8 +311,9 @@ impl Subscribers {
 
     /// Retries the deferred messages after a start or an exit has been reported.
     fn retry_deferred(&self) {
-        let early = std::mem::take(&mut *self.deferred());
-        let unknown: Vec<Message> = early.into_iter().filter_map(|m| self.try_deliver(m)).collect();
+        let deferred = std::mem::take(&mut *self.deferred());
+        let unknown: Vec<Message> =
+            deferred.into_iter().filter_map(|m| self.try_deliver(m)).collect();
         self.deferred().extend(unknown);
     }
 
@@ -347,7 +354,9 @@ impl Subscribers {
             .filter(|e| e.generation == generation)
             .and_then(|e| e.sink.take());
         let Some(mut sink) = sink else { return };
-        notices.into_iter().for_each(&mut sink);
+        for notice in notices {
+            sink(notice);
+        }
         if let Some(subscriber) =
             self.lock().get_mut(path).filter(|e| e.generation == generation && e.sink.is_none())
         {

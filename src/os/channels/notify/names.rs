@@ -49,9 +49,10 @@ impl NotifyAddresses {
         file: &Path,
         is_confined: bool,
     ) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
-        let socket = match stored_socket(os, "notify").filter(|_| !is_removed(file)) {
-            Some(kept) => kept,
-            None => {
+        let socket = match stored_socket(os, "notify") {
+            Some(stored) if !is_removed(file) => stored,
+            stale => {
+                drop(stale);
                 remove_unsynced(file)?;
                 bind(os, "notify", file)?
             }
@@ -62,7 +63,7 @@ impl NotifyAddresses {
             .filter(|socket| path(socket).is_some_and(|path| path.exists()))
             .or_else(|| {
                 let is_needed = !is_confined && public_link.as_deref().is_none_or(is_temporary);
-                is_needed.then(|| bind_system_socket(os, file)).flatten()
+                if is_needed { bind_system_socket(os, file) } else { None }
             });
 
         let hidden = stored_socket(os, "notify abstract").or_else(|| {
@@ -87,18 +88,22 @@ impl NotifyAddresses {
     /// that they were started with. Returns the sockets that had to be bound again.
     pub fn restore(&self, os: &Os) -> Vec<UnixDatagram> {
         let mut new = Vec::new();
-        let beside = self.public_link.as_deref();
+        let public_link = self.public_link.as_deref();
         if is_removed(&self.file) {
-            match beside.map(|beside| fs::hard_link(beside, &self.file)) {
-                Some(Ok(())) => {}
-                _ => new.extend(bind(os, "notify", &self.file).ok()),
+            let is_relinked = public_link
+                .is_some_and(|public_link| fs::hard_link(public_link, &self.file).is_ok());
+            if !is_relinked && let Ok(socket) = bind(os, "notify", &self.file) {
+                new.push(socket);
             }
         }
-        if let Some(beside) = beside.filter(|beside| is_removed(beside)) {
-            let _ = fs::hard_link(&self.file, beside);
+        if let Some(public_link) = public_link.filter(|public_link| is_removed(public_link)) {
+            let _ = fs::hard_link(&self.file, public_link);
         }
-        if let Some(system) = self.system.as_deref().filter(|system| is_removed(system)) {
-            new.extend(bind(os, "notify system", system).ok());
+        if let Some(system) = &self.system
+            && is_removed(system)
+            && let Ok(socket) = bind(os, "notify system", system)
+        {
+            new.push(socket);
         }
         new
     }
@@ -110,9 +115,10 @@ impl NotifyAddresses {
 
     /// Returns a value of `NOTIFY_SOCKET` that the service can reach, even if it changes its user.
     pub fn address_for(&self, plan: &WorkerPlan) -> String {
-        let own = Some(&self.file).filter(|_| plan.identity.user.is_none());
-        let is_seen = |file: &&PathBuf| !plan.sandbox.private_tmp || !is_temporary(file);
-        match (self.public_files().chain(own).find(is_seen), &self.abstract_name) {
+        // The run state directory is private to woodward's own user.
+        let own = plan.identity.user.is_none().then_some(&self.file);
+        let is_visible = |file: &&PathBuf| !plan.sandbox.private_tmp || !is_temporary(file);
+        match (self.public_files().chain(own).find(is_visible), &self.abstract_name) {
             (Some(file), _) => file.display().to_string(),
             (None, Some(name)) => name.clone(),
             (None, None) => self.file.display().to_string(),

@@ -153,8 +153,10 @@ impl Os {
         };
         match tokio::time::timeout(within, cleared).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(remaining_processes(tree.as_ref(), group, &leaders))
-                .or_else(|left| if left.is_empty() { Ok(()) } else { Err(left) }),
+            Err(_) => {
+                let left = remaining_processes(tree.as_ref(), group, &leaders);
+                if left.is_empty() { Ok(()) } else { Err(left) }
+            }
         }
     }
 }
@@ -227,21 +229,23 @@ impl Lease {
         let messages = encode_renewals(renewals)
             .filter(|m| m.len() < MAX_RENEWALS_SIZE && group.len() <= NAME);
         let messages = messages.ok_or_else(|| LeaseError::TooLong(group.to_owned()))?;
-        let wrong = |why| LeaseError::Group { group: group.to_owned(), why };
+        let group_error = |why| LeaseError::Group { group: group.to_owned(), why };
         // Check the limit here. The keeper would not report it, and later starts would fail as if
         // the lease had expired.
-        let full = |bound: &BTreeMap<_, _>| bound.len() >= GROUPS && !bound.contains_key(group);
-        if full(&self.tracker().lock().groups) {
+        let is_full = |bound: &BTreeMap<_, _>| bound.len() >= GROUPS && !bound.contains_key(group);
+        if is_full(&self.tracker().lock().groups) {
             return Err(LeaseError::Full(group.to_owned()));
         }
         let tree = self.tree(group);
         let mut descriptors = Vec::new();
         let mut kill = None;
         if let Some(tree) = &tree {
-            let file = tree.kill_file().map_err(wrong)?;
-            kill = Some(file.try_clone().map(File::from).map_err(wrong)?);
-            descriptors =
-                vec![Descriptor::Own(file), Descriptor::Own(tree.events_file().map_err(wrong)?)];
+            let file = tree.kill_file().map_err(group_error)?;
+            kill = Some(file.try_clone().map(File::from).map_err(group_error)?);
+            descriptors = vec![
+                Descriptor::Own(file),
+                Descriptor::Own(tree.events_file().map_err(group_error)?),
+            ];
         }
         self.tracker().lock().groups.insert(group.into(), BoundGroup { group: tree, kill });
         let cgroup = !descriptors.is_empty();

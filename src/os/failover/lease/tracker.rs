@@ -103,40 +103,39 @@ impl LeaseTracker {
     }
 
     /// Handles a lease status report from the keeper, and emits an event for each change.
-    pub fn handle_status(&self, standing: Standing) {
+    pub fn handle_status(&self, status: Standing) {
         let mut state = self.lock();
-        let before = std::mem::replace(&mut state.status, standing);
+        let before = std::mem::replace(&mut state.status, status);
         if state.keeper_lost {
             return;
         }
 
-        if before.means & !standing.means & renewals::WATCHDOG != 0
-            && let Some(watchdog) = &mut state.watchdog
-        {
+        let has_closed_watchdog = before.means & !status.means & renewals::WATCHDOG != 0;
+        if has_closed_watchdog && let Some(watchdog) = &mut state.watchdog {
             // The keeper closed the device cleanly because no group was bound, so it must be passed
             // again.
             watchdog.attempted = false;
         }
 
-        let term = Term(standing.term);
+        let term = Term(status.term);
         let emit = |event| {
             // Without a cluster there is no receiver.
             let _ = state.events.send(event);
         };
-        if standing.term != before.term {
-            emit(LeaseEvent::Began { term, means: decode_means(standing.means) });
+        if status.term != before.term {
+            emit(LeaseEvent::Began { term, means: decode_means(status.means) });
         }
-        if standing.armed > 0 && (standing.term, standing.armed) != (before.term, before.armed) {
-            let messages = standing.refused;
-            let errno = standing.errno;
+        if status.armed > 0 && (status.term, status.armed) != (before.term, before.armed) {
+            let messages = status.refused;
+            let errno = status.errno;
             let refused = (messages > 0).then_some(Refusal { messages, errno });
-            emit(LeaseEvent::Armed { term, number: standing.armed, refused });
+            emit(LeaseEvent::Armed { term, number: status.armed, refused });
         }
 
-        if standing.fired > 0 && (standing.term, standing.fired) != (before.term, before.fired) {
+        if status.fired > 0 && (status.term, status.fired) != (before.term, before.fired) {
             let on_fired = state.on_fired.clone();
-            let ahead = Duration::from_millis(standing.ahead.into());
-            emit(LeaseEvent::Fired { term, at: Time(standing.fired), ahead });
+            let ahead = Duration::from_millis(status.ahead.into());
+            emit(LeaseEvent::Fired { term, at: Time(status.fired), ahead });
             drop(state);
             if let Some(on_fired) = on_fired {
                 on_fired(term);
@@ -158,9 +157,11 @@ impl LeaseTracker {
             }
             match &bound.group {
                 Some(group) => group.kill(),
-                None => process_tree::tree_processes(name, &leaders.in_tree(name))
-                    .into_iter()
-                    .for_each(kill_process),
+                None => {
+                    for pid in process_tree::tree_processes(name, &leaders.in_tree(name)) {
+                        kill_process(pid);
+                    }
+                }
             }
         }
     }
@@ -179,15 +180,17 @@ impl LeaseTracker {
     fn mark_keeper_lost(&self, leaders: &SessionLeaders) {
         self.kill_bound_groups(leaders);
         let mut state = self.lock();
-        if !std::mem::replace(&mut state.keeper_lost, true) && !state.groups.is_empty() {
+        let was_lost = state.keeper_lost;
+        state.keeper_lost = true;
+        if !was_lost && !state.groups.is_empty() {
             let _ = state.events.send(LeaseEvent::Unguarded);
         }
     }
 
     fn is_answered(&self, term: u64, number: u64) -> bool {
         let state = self.lock();
-        let Standing { term: standing, armed, fired, .. } = state.status;
-        state.keeper_lost || standing != term || armed >= number || fired > 0
+        let Standing { term: current_term, armed, fired, .. } = state.status;
+        state.keeper_lost || current_term != term || armed >= number || fired > 0
     }
 }
 
@@ -198,7 +201,7 @@ fn parent_pidfd(pid: i32) -> Option<OwnedFd> {
         let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32;
         let fd = (fd >= 0).then(|| OwnedFd::from_raw_fd(fd));
         // Check after opening. If the process is still the parent, its PID cannot have been reused.
-        fd.filter(|_| libc::getppid() == pid)
+        if fd.is_some() && libc::getppid() == pid { fd } else { None }
     }
 }
 
@@ -260,8 +263,8 @@ impl Client {
     /// Returns the main processes whose sessions may still have members.
     pub(super) fn session_leaders(&self) -> SessionLeaders {
         let table = self.lock();
-        let here = table.children.iter().filter(|(_, child)| !child.empty && child.leader > 1);
-        let here = here.map(|(path, child)| (path.clone(), child.leader));
+        let tracked = table.children.iter().filter(|(_, child)| !child.empty && child.leader > 1);
+        let tracked = tracked.map(|(path, child)| (path.clone(), child.leader));
         // A found process that is not adopted yet may have exited before this keeper started, so
         // its PID may have been reused.
         let found = self.found.iter().filter(|found| !table.children.contains_key(&found.path));
@@ -269,7 +272,7 @@ impl Client {
             found.filter(|found| found.ended.is_none() || process_tree::is_zombie(found.pid));
         let found =
             found.filter(|found| found.pid > 1).map(|found| (found.path.clone(), found.pid));
-        SessionLeaders(here.chain(found).collect())
+        SessionLeaders(tracked.chain(found).collect())
     }
 
     /// Kills all bound groups after the keeper has died, and waits for them to become empty.

@@ -52,12 +52,11 @@ impl Lease {
     /// keeper does not have it yet.
     pub(super) fn pass_watchdog(&self) {
         let mut state = self.tracker().lock();
-        let wanted = !state.groups.is_empty() && state.status.means & renewals::WATCHDOG == 0;
-        let Some(watchdog) =
-            state.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.attempted)
-        else {
+        let is_needed = !state.groups.is_empty() && state.status.means & renewals::WATCHDOG == 0;
+        let Some(watchdog) = &mut state.watchdog else { return };
+        if !is_needed || watchdog.attempted {
             return;
-        };
+        }
 
         watchdog.attempted = true;
         let timeout =
@@ -66,8 +65,8 @@ impl Lease {
             Ok(device) => {
                 let path = watchdog.path.display().to_string();
                 let wanted = watchdog.timeout;
-                if let Some(actual) =
-                    set_device_timeout(&device, timeout).filter(|actual| *actual > wanted)
+                if let Some(actual) = set_device_timeout(&device, timeout)
+                    && actual > wanted
                 {
                     let text = format!(
                         "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's timeout",

@@ -173,8 +173,9 @@ pub(crate) fn renewal(address: &Address) -> Result<Renewal, NetError> {
 pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     let held = list(&kernel).map_err(NetError::Unknown)?;
-    for one in held.iter().filter(|one| one.ip == address.ip && one.ours) {
-        match delete(&kernel, address, one, held.iter().any(|other| one.is_primary_of(other))) {
+    for assigned in held.iter().filter(|assigned| assigned.ip == address.ip && assigned.ours) {
+        let has_secondaries = held.iter().any(|other| assigned.is_primary_of(other));
+        match delete(&kernel, address, assigned, has_secondaries) {
             // The address has expired in the meantime.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
             Err(why) => {
@@ -191,17 +192,18 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
 fn delete(
     kernel: &NetlinkSocket,
     address: &Address,
-    one: &AssignedAddress,
+    assigned: &AssignedAddress,
     has_secondaries: bool,
 ) -> io::Result<()> {
-    let must_enable =
-        has_secondaries && !by_index(kernel, one.index).is_some_and(|(device, _)| device.promotes);
+    let must_enable = has_secondaries
+        && !by_index(kernel, assigned.index).is_some_and(|(device, _)| device.promotes);
     if must_enable {
-        set_promotes(kernel, one.index, true)?;
+        set_promotes(kernel, assigned.index, true)?;
     }
-    let deleted = kernel.request(removal(address, one.index, one.prefix).bytes()).map(drop);
+    let deleted =
+        kernel.request(removal(address, assigned.index, assigned.prefix).bytes()).map(drop);
     if must_enable {
-        set_promotes(kernel, one.index, false)?;
+        set_promotes(kernel, assigned.index, false)?;
     }
     deleted
 }
@@ -229,10 +231,10 @@ fn resolve(kernel: &NetlinkSocket, address: &Address) -> Result<(Device, u32), N
             .map_or_else(|| format!("interface {}", other.index), |(_, name)| name);
         return Err(NetError::Taken { address: address.clone(), on });
     }
-    let around = |h: &AssignedAddress| {
+    let is_host_network = |h: &AssignedAddress| {
         h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip)
     };
-    let flags = flags(address, held.iter().any(around));
+    let flags = flags(address, held.iter().any(is_host_network));
     Ok((device, flags))
 }
 
@@ -386,10 +388,10 @@ fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
     }
 
     let [preferred, valid] = times;
-    let six = i32::from(*body.first()?) == libc::AF_INET6;
+    let is_ipv6 = i32::from(*body.first()?) == libc::AF_INET6;
     // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime
     // of zero and no duplicate address detection.
-    ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != INFINITE_LIFETIME;
+    ours |= is_ipv6 && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != INFINITE_LIFETIME;
     // An IPv6 address has `IFA_LOCAL` only if it has a peer.
     Some(AssignedAddress { index, ip: local.or(peer)?, prefix, ours, flags })
 }

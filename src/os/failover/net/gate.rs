@@ -108,17 +108,17 @@ impl Member {
     pub fn without(&self, other: &Member) -> Member {
         let addresses =
             self.addresses.iter().filter(|ip| !other.addresses.contains(ip)).copied().collect();
-        Member { cgroup: self.cgroup.filter(|_| self.cgroup != other.cgroup), addresses }
+        let cgroup = if self.cgroup == other.cgroup { None } else { self.cgroup };
+        Member { cgroup, addresses }
     }
 
     /// Returns the member's set elements. Each has the table family, the set that lists members,
     /// the set that lists open members, and the key.
     fn elements(&self) -> Vec<(u8, &'static str, &'static str, Vec<u8>)> {
         let mut all = Vec::new();
-        all.extend(
-            self.cgroup
-                .map(|cgroup| (NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec())),
-        );
+        if let Some(cgroup) = self.cgroup {
+            all.push((NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec()));
+        }
         for ip in &self.addresses {
             let key = octets(*ip);
             match ip {

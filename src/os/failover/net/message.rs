@@ -152,10 +152,14 @@ impl NetlinkSocket {
             };
             for (kind, body) in messages(&buffer[..n]) {
                 match kind {
-                    NLMSG_ERROR => match read_i32(body) {
-                        Some(0) | None => {}
-                        Some(code) => _ = failed.get_or_insert(-code),
-                    },
+                    NLMSG_ERROR => {
+                        // A code of zero is an acknowledgement.
+                        if let Some(code) = read_i32(body)
+                            && code != 0
+                        {
+                            failed.get_or_insert(-code);
+                        }
+                    }
                     NLMSG_DONE => {}
                     kind => answers.push((kind, body.to_vec())),
                 }

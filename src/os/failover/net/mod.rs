@@ -205,7 +205,7 @@ impl Net {
         gate: bool,
     ) -> Result<Presence, NetError> {
         let ips: Vec<IpAddr> = addresses.iter().map(|a| a.ip).collect();
-        let member = gate.then(|| gate::Member::new(directory, &ips)).transpose()?;
+        let member = if gate { Some(gate::Member::new(directory, &ips)?) } else { None };
         Ok(Presence { gate: member.map(|m| (self.gate.clone(), m)), addresses: addresses.to_vec() })
     }
 }
@@ -228,7 +228,9 @@ impl Presence {
     /// Puts a group that is already running behind the gate. The gate is opened first, so that no
     /// packet is dropped.
     pub(crate) fn admit_open(&self, left: Duration) -> Result<(), NetError> {
-        self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.open(member, left))?;
+        if let Some((gate, member)) = &self.gate {
+            gate.open(member, left)?;
+        }
         self.admit()
     }
 
@@ -270,7 +272,9 @@ impl Presence {
 
     /// Adds the addresses with the lifetime `left`. If one cannot be added, all are removed again.
     pub fn appear(&self, left: Duration) -> Result<(), NetError> {
-        if let Some(address) = self.addresses.first().filter(|_| left.is_zero()) {
+        if let Some(address) = self.addresses.first()
+            && left.is_zero()
+        {
             return Err(NetError::Over(address.clone()));
         }
         let done = self.addresses.iter().try_for_each(|address| address::add(address, left));

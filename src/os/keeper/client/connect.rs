@@ -24,6 +24,63 @@ use crate::os::{Found, Role};
 use crate::plan::ChildPath;
 use crate::util::task::spawn;
 
+/// The state that the keeper sends to a new daemon.
+struct Snapshot {
+    /// The keeper's PID.
+    keeper: i32,
+    /// The shared page of the [`Turn`].
+    page: OwnedFd,
+    table: Table,
+    found: Vec<Found>,
+    held: Vec<(String, OwnedFd)>,
+    lease_status: Option<wire::lease::Standing>,
+    /// The bound failover groups, each with its term.
+    bound: Vec<(Arc<str>, u64)>,
+}
+
+async fn read_snapshot(channel: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> io::Result<Snapshot> {
+    let mut keeper = 0;
+    let mut page = None;
+    let mut ended = false;
+    let mut table = Table::default();
+    let mut found = Vec::new();
+    let mut held = Vec::new();
+    let mut lease_status = None;
+    let mut bound = Vec::new();
+
+    while !ended {
+        let (length, descriptors) = receive(channel, buffer).await?;
+        let mut descriptors = descriptors.into_iter();
+        let mut records = Records::of(&buffer[..length]).map_err(malformed)?;
+        while let Some(report) = records.report().map_err(malformed)? {
+            match report {
+                Report::Hello { pid } => {
+                    keeper = pid as i32;
+                    page = descriptors.next();
+                }
+                Report::HeldDescriptors { name } => {
+                    let name = String::from_utf8_lossy(name).into_owned();
+                    if let Some(fd) = descriptors.next() {
+                        held.push((name, fd));
+                    }
+                }
+                Report::Entry { slot, generation, state, pid, name } => {
+                    found.extend(table.add_snapshot_entry(slot, generation, state, pid, name));
+                }
+                Report::Lease(lease) => lease_status = Some(lease),
+                Report::Bound { group, term } => {
+                    bound.push((Arc::from(String::from_utf8_lossy(group)), term));
+                }
+                Report::End => ended = true,
+                _ => {}
+            }
+        }
+    }
+
+    let page = page.ok_or_else(|| malformed(wire::Malformed))?;
+    Ok(Snapshot { keeper, page, table, found, held, lease_status, bound })
+}
+
 impl Client {
     /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader
     /// task.
@@ -37,53 +94,19 @@ impl Client {
         let channel = Arc::new(unsafe { AsyncFd::register(channel) }?);
 
         let mut buffer = vec![0; wire::MESSAGE];
-        let mut keeper = 0;
-        let mut page = None;
-        let mut ended = false;
-        let mut table = Table::default();
-        let mut found = Vec::new();
-        let mut held = Vec::new();
-        let mut standing = None;
-        let mut bound = Vec::new();
-
-        while !ended {
-            let (length, descriptors) = receive(&channel, &mut buffer).await?;
-            let mut descriptors = descriptors.into_iter();
-            let mut records = Records::of(&buffer[..length]).map_err(malformed)?;
-            while let Some(report) = records.report().map_err(malformed)? {
-                match report {
-                    Report::Hello { pid } => {
-                        keeper = pid as i32;
-                        page = descriptors.next();
-                    }
-                    Report::HeldDescriptors { name } => {
-                        let name = String::from_utf8_lossy(name).into_owned();
-                        held.extend(descriptors.next().map(|fd| (name, fd)));
-                    }
-                    Report::Entry { slot, generation, state, pid, name } => {
-                        found.extend(table.add_snapshot_entry(slot, generation, state, pid, name));
-                    }
-                    Report::Lease(lease) => standing = Some(lease),
-                    Report::Bound { group, term } => {
-                        bound.push((Arc::from(String::from_utf8_lossy(group)), term));
-                    }
-                    Report::End => ended = true,
-                    _ => {}
-                }
-            }
-        }
-
-        let page = page.ok_or_else(|| malformed(wire::Malformed))?;
+        let Snapshot { keeper, page, mut table, found, held, lease_status, bound } =
+            read_snapshot(&channel, &mut buffer).await?;
         let hooks = table.find_hooks();
         let mut has_spared = false;
         if let Some(cgroups) = &cgroups {
-            let term =
-                standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
-            let has_right =
-                |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
+            let active_term =
+                lease_status.filter(|status| status.fired == 0).map(|status| status.term);
+            let has_lease = |tree: &str| {
+                bound.iter().any(|(name, term)| **name == *tree && Some(*term) == active_term)
+            };
             let all: Vec<Found> = found.iter().chain(&hooks).cloned().collect();
-            let kept;
-            (kept, has_spared) = remove_stale_cgroups(cgroups, &all, has_right).await;
+            let (kept, any_spared) = remove_stale_cgroups(cgroups, &all, has_lease).await;
+            has_spared = any_spared;
             table.found_groups = all.into_iter().map(|found| found.path).zip(kept).collect();
         }
 
@@ -91,7 +114,7 @@ impl Client {
         let (signals, receiver) = mpsc::unbounded_channel();
         table.signal_sender = Some(signals);
         table.signal_receiver = Some(receiver);
-        let lease = lease::LeaseTracker::new(keeper, standing, bound, cgroups.as_ref());
+        let lease = lease::LeaseTracker::new(keeper, lease_status, bound, cgroups.as_ref());
         let client = Arc::new(Client {
             channel: channel.clone(),
             keeper,
@@ -175,30 +198,32 @@ async fn remove_stale_cgroups(
     }
 
     let all = cgroups.all();
-    let mut alone = cgroup::spared_groups(&all, |group| {
+    let mut spared = cgroup::spared_groups(&all, |group| {
         cgroups
             .relative_path(group.directory())
             .is_some_and(|place| has_lease(ChildPath::new(&place).tree()))
     });
-    alone.retain(|group| !kept.contains(group));
+    spared.retain(|group| !kept.contains(group));
 
-    let themselves: HashSet<&Path> = kept.iter().chain(&alone).map(Group::directory).collect();
-    let above: HashSet<&Path> = themselves.iter().flat_map(|dir| dir.ancestors()).collect();
+    let protected: HashSet<&Path> = kept.iter().chain(&spared).map(Group::directory).collect();
+    let above: HashSet<&Path> = protected.iter().flat_map(|dir| dir.ancestors()).collect();
     for group in all.iter().skip(1).rev() {
-        let is_theirs = above.contains(group.directory())
-            || group.directory().ancestors().any(|dir| themselves.contains(dir));
-        if !is_theirs {
+        let is_protected = above.contains(group.directory())
+            || group.directory().ancestors().any(|dir| protected.contains(dir));
+        if !is_protected {
             group.wait_until_empty(true).await;
             group.remove();
         }
     }
-    drop((themselves, above));
+    drop((protected, above));
 
     // What a helper command has left behind, such as a mail delivery, does not continue a run.
     let is_of_helper = |group: &Group| {
         cgroups.relative_path(group.directory()).is_some_and(|place| place.starts_with('+'))
     };
-    let any_alone = !alone.iter().all(is_of_helper);
-    alone.into_iter().for_each(Group::retire);
-    (kept, any_alone)
+    let any_spared = !spared.iter().all(is_of_helper);
+    for group in spared {
+        group.retire();
+    }
+    (kept, any_spared)
 }

@@ -8,7 +8,6 @@ use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
 
 use super::{Client, LocalEvent, ProcessSet};
-use crate::os::cgroups::cgroup::Group;
 use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table, exit_status};
 use crate::os::process::{process_tree, program};
 use crate::os::stage::Outcome;
@@ -29,7 +28,9 @@ impl Slot {
             defined.in_flight = None;
             defined.retry = None;
         }
-        self.pending_main_pid.take_if(|followed| *followed == pid);
+        if self.pending_main_pid == Some(pid) {
+            self.pending_main_pid = None;
+        }
         self.pending_main_pid.is_none() || !matches!(state, State::Ended(_))
     }
 
@@ -103,9 +104,9 @@ fn own_processes(left: &ProcessSet, keeper: i32, helpers: &[i32], starting: usiz
     members.retain(|(_, session)| *session != 0 && !helpers.contains(session));
 
     // A starting helper is still in the keeper's session, or has just begun its own.
-    let keepers = process_tree::session(keeper);
+    let keeper_session = process_tree::session(keeper);
     for _ in 0..starting {
-        let unborn = members.iter().find(|(_, session)| *session == keepers);
+        let unborn = members.iter().find(|(_, session)| *session == keeper_session);
         let newest = members.iter().filter(|(pid, session)| pid == session).max();
         let Some(&(helper, _)) = unborn.or(newest) else { break };
         members.retain(|&(pid, session)| pid != helper && session != helper);
@@ -173,8 +174,8 @@ impl Client {
         }
 
         let Some(events) = place.transition(state, pid) else { return };
-        let over = state != State::Running;
-        if over {
+        let is_over = state != State::Running;
+        if is_over {
             self.undefine(&mut table, slot);
             if role != Role::Main && !table.is_latest_hook(slot) {
                 self.ack_if_due(&mut table, slot);
@@ -198,10 +199,10 @@ impl Client {
         }
         match role {
             Role::Main if exited => self.handle_main_exit(slot, &path, generation),
-            Role::Main if !over => self.finish_start(slot, &path),
+            Role::Main if !is_over => self.finish_start(slot, &path),
             _ => {}
         }
-        if over {
+        if is_over {
             self.release_if_unused(slot, &path, generation);
         }
     }
@@ -228,7 +229,7 @@ impl Client {
     pub(super) fn fail_refused_start(&self, slot: u32, generation: u64) {
         let mut table = self.lock();
         let place = &mut table.slots[slot as usize];
-        if (place.generation, place.stage) == (generation, SlotState::Requested) {
+        if place.generation == generation && place.stage == SlotState::Requested {
             place.stage = SlotState::Idle;
             self.undefine(&mut table, slot);
             drop(table);
@@ -257,7 +258,9 @@ impl Client {
         let mut table = self.lock();
         self.undefine(&mut table, slot);
         let child = table.children.get(path);
-        child.and_then(|child| child.group.as_ref()).inspect(|group| group.open_ahead());
+        if let Some(group) = child.and_then(|child| child.group.as_ref()) {
+            group.open_ahead();
+        }
     }
 
     /// Drops a slot's definition, and closes the keeper's copy if that is a file.
@@ -274,7 +277,7 @@ impl Client {
             return false;
         }
         let generation = entry.generation;
-        let on = match std::mem::take(&mut entry.staging) {
+        let next = match std::mem::take(&mut entry.staging) {
             Staging::Waiting(watch) => {
                 let inbox = self.inbox.clone();
                 spawn(async move {
@@ -290,7 +293,8 @@ impl Client {
             }
         };
         entry.pid = pid;
-        entry.staging = if matches!(state, State::Ended(_)) { Staging::Exited(state) } else { on };
+        entry.staging =
+            if matches!(state, State::Ended(_)) { Staging::Exited(state) } else { next };
         true
     }
 
@@ -357,8 +361,13 @@ impl Client {
             return;
         };
 
-        let stop = child.leftover_stop.take().filter(|_| !child.all_signalled);
-        child.all_signalled |= stop.is_some();
+        // The request is used up in either case, but no process gets the stop signal twice.
+        let mut stop = child.leftover_stop.take();
+        if child.all_signalled {
+            stop = None;
+        } else if stop.is_some() {
+            child.all_signalled = true;
+        }
         let kill = !child.all_signalled;
         if stop.is_some() {
             kill_helpers(&table, path, generation);
@@ -378,7 +387,9 @@ impl Client {
                 process_tree::describe(own_processes(&left, self.keeper, &helpers, starting))
         {
             let callback = self.leftovers.locked().clone();
-            callback.inspect(|callback| callback(generation, description));
+            if let Some(callback) = callback {
+                callback(generation, description);
+            }
         }
         let inbox = self.inbox.clone();
         let path = path.clone();
@@ -390,25 +401,27 @@ impl Client {
 
     /// Calls the sink of a slot without holding the lock.
     pub(super) fn call_sink(&self, slot: u32, generation: u64, event: ProcessEvent) {
-        let sink = |table: &mut Table| {
+        let take_sink = |table: &mut Table| {
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
             place.and_then(|p| p.sink.take())
         };
-        let Some(mut called) = sink(&mut self.lock()) else { return };
-        called(event);
+        let Some(mut sink) = take_sink(&mut self.lock()) else { return };
+        sink(event);
         let mut table = self.lock();
         let place = table
             .slots
             .get_mut(slot as usize)
             .filter(|p| p.generation == generation && p.sink.is_none());
         if let Some(place) = place {
-            place.sink = Some(called);
+            place.sink = Some(sink);
         }
     }
 
     /// Removes the cgroups of previous generations.
     fn retire_stale_cgroups(&self) {
         let stale = std::mem::take(&mut self.lock().stale);
-        stale.into_iter().for_each(Group::retire);
+        for group in stale {
+            group.retire();
+        }
     }
 }
