@@ -19,7 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::daemon::{DAEMON_KILL_TIMEOUT, DaemonState};
-use crate::keeper::{ENTRY_EVENT, Keeper};
+use crate::keeper::{Keeper, entry_event};
 use crate::log::log_line;
 use crate::saved_table::{self, SavedEntry, Stage};
 use crate::start::ClonedChild;
@@ -136,23 +136,17 @@ pub(crate) fn poll_exit_status(pidfd: RawFd, pid: i32) -> Option<Status> {
     if !sys::readable(pidfd, Duration::ZERO) {
         return None;
     }
-    Some(
-        sys::pidfd_exit_status(pidfd)
-            .or_else(|| {
-                ProcStat::read(pid)
-                    .filter(|stat| stat.zombie && sys::is_root())
-                    .map(|stat| stat.status)
-            })
-            // The process may have been reaped between the two previous attempts.
-            .or_else(|| sys::pidfd_exit_status(pidfd))
-            .map_or(Status::Unknown, |status| {
-                if libc::WIFEXITED(status) {
-                    Status::Code(libc::WEXITSTATUS(status))
-                } else {
-                    Status::Signal(libc::WTERMSIG(status))
-                }
-            }),
-    )
+    let status = sys::pidfd_exit_status(pidfd)
+        .or_else(|| {
+            ProcStat::read(pid).filter(|stat| stat.zombie && sys::is_root()).map(|stat| stat.status)
+        })
+        // The process may have been reaped between the two previous attempts.
+        .or_else(|| sys::pidfd_exit_status(pidfd));
+    Some(match status {
+        Some(status) if libc::WIFEXITED(status) => Status::Code(libc::WEXITSTATUS(status)),
+        Some(status) => Status::Signal(libc::WTERMSIG(status)),
+        None => Status::Unknown,
+    })
 }
 
 impl Keeper {
@@ -195,8 +189,7 @@ impl Keeper {
                 (Stage::Ended(status), _) => EntryState::Ended(status),
                 (Stage::Failed(failure), _) => EntryState::Failed(failure),
                 (_, Some(pidfd)) => {
-                    let data =
-                        ENTRY_EVENT | (saved.generation & 0x0fff_ffff) << 32 | u64::from(slot);
+                    let data = entry_event(slot, saved.generation);
                     let _ = self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, data);
                     entry.pidfd = Some(pidfd);
                     EntryState::Running
@@ -247,7 +240,7 @@ impl Keeper {
         let (Some(stat), Some(pidfd)) = (ProcStat::read(pid), sys::pidfd_open(pid)) else {
             return false;
         };
-        let data = ENTRY_EVENT | (generation & 0x0fff_ffff) << 32 | u64::from(slot);
+        let data = entry_event(slot, generation);
         let Some(entry) = self.table.get_mut(slot) else { return false };
 
         if let Some(former) = entry.pidfd.take() {

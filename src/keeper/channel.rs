@@ -106,8 +106,10 @@ impl Channel {
                 };
             }
             Phase::Lease(from) => {
-                if let (Some(standing), 0) = (lease.status(), from) {
-                    message.report(&Report::Lease(standing));
+                if from == 0
+                    && let Some(status) = lease.status()
+                {
+                    message.report(&Report::Lease(status));
                 }
                 let mut next = from;
                 while let Some((group, term)) = lease.bound_group(next)
@@ -152,9 +154,9 @@ impl Channel {
         let &PendingReports { table, lease, signals, orphans, .. } = state;
         // Report an expired lease before the exits of the processes that were killed because of it.
         if lease.changed
-            && let Some(standing) = lease.status()
+            && let Some(status) = lease.status()
         {
-            message.report(&Report::Lease(standing));
+            message.report(&Report::Lease(status));
             composed.lease = true;
         }
 

@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use crate::adoption::{self, ProcessIdentity};
 use crate::daemon::{DaemonState, SECOND};
 use crate::image::Step;
-use crate::keeper::{ENTRY_EVENT, Keeper, SlotOwner};
+use crate::keeper::{Keeper, SlotOwner, entry_event};
 use crate::lease::LeaseState;
 use crate::start::{Failure, ImageSource, NO_LEASE, StartRequest};
 use crate::sys;
@@ -44,8 +44,8 @@ impl Keeper {
         let slot = waiting.slot;
         self.enforce_lease();
         let name = self.table.get(slot).map(ProcessEntry::name);
-        let right = name.map_or(LeaseState::Unbound, |name| self.lease.state_for(name));
-        if right == LeaseState::Invalid {
+        let lease = name.map_or(LeaseState::Unbound, |name| self.lease.state_for(name));
+        if lease == LeaseState::Invalid {
             return self.table.set_state(slot, EntryState::Failed(NO_LEASE));
         }
 
@@ -62,14 +62,14 @@ impl Keeper {
                 output: entry.output.as_ref().map(AsRawFd::as_raw_fd),
                 cgroup: waiting.cgroup.as_ref().map(AsRawFd::as_raw_fd),
                 extras: &waiting.extras,
-                has_lease: right == LeaseState::Valid,
+                has_lease: lease == LeaseState::Valid,
             },
             now,
         );
 
         match started {
             Ok(child) => {
-                let data = ENTRY_EVENT | (waiting.generation & 0x0fff_ffff) << 32 | u64::from(slot);
+                let data = entry_event(slot, waiting.generation);
                 if self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, data).is_err() {
                     // epoll will not report this exit, so the scan for orphans reaps the child.
                     sys::kill(child.pid, libc::SIGKILL, false);
@@ -188,7 +188,7 @@ impl Keeper {
     /// normally reaped through their pidfds, so the scan handles at most
     /// [`MAX_ENTRIES_PER_SCAN`] of them and then tries again later.
     pub fn reap_orphans(&mut self, now: u64) {
-        let mut known_ones = 0;
+        let mut entries_seen = 0;
         loop {
             // SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT` does not reap the child.
             let pid = unsafe {
@@ -205,8 +205,8 @@ impl Keeper {
             match (pid, known, &self.daemon.state) {
                 (0, ..) => return,
                 (_, Some(slot), _) => {
-                    known_ones += 1;
-                    if known_ones > MAX_ENTRIES_PER_SCAN || !self.reap(slot) {
+                    entries_seen += 1;
+                    if entries_seen > MAX_ENTRIES_PER_SCAN || !self.reap(slot) {
                         self.orphans.due = Some(now + ORPHAN_REAP_DELAY);
                         return;
                     }

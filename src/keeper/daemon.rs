@@ -431,7 +431,7 @@ impl Keeper {
                 if info.ssi_code == libc::SI_USER {
                     self.kill_daemon_without_main_thread(now);
                 }
-                self.orphans.due = self.orphans.due.or(Some(now + ORPHAN_REAP_DELAY));
+                self.orphans.due.get_or_insert(now + ORPHAN_REAP_DELAY);
                 continue;
             }
 

@@ -197,8 +197,10 @@ impl LogPipes {
     /// Takes the log pipes from a daemon that has died (`dead`) or hangs.
     pub fn take(&mut self, dead: bool) {
         self.turn.set_reader(false);
-        for log in self.logs.iter_mut().flatten() {
-            log.registered = !dead && log.registered;
+        if dead {
+            for log in self.logs.iter_mut().flatten() {
+                log.registered = false;
+            }
         }
     }
 

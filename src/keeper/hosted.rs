@@ -80,8 +80,8 @@ pub fn host_with_stand_in(
         Err(_) => return Err(1),
     };
 
-    let door = host.keeps.then(|| listen(host.state)).transpose();
-    match door.and_then(|door| Keeper::new_hosted(host.channel, door)) {
+    let reconnect_socket = if host.keeps { listen(host.state).map(Some) } else { Ok(None) };
+    match reconnect_socket.and_then(|socket| Keeper::new_hosted(host.channel, socket)) {
         Ok(mut keeper) => {
             keeper.stand_in = StandIn::Available(stand_in);
             // Move the lock above the starter's descriptor windows, so that a child that hangs in
@@ -221,10 +221,8 @@ impl Keeper {
 
     /// Ends the connection if the host program has exited.
     pub(crate) fn check_host(&mut self) {
-        if self
-            .host_pidfd
-            .as_ref()
-            .is_some_and(|pidfd| sys::readable(pidfd.as_raw_fd(), Duration::ZERO))
+        if let Some(pidfd) = &self.host_pidfd
+            && sys::readable(pidfd.as_raw_fd(), Duration::ZERO)
         {
             self.forget_host();
             self.shut_channel();
@@ -248,12 +246,12 @@ impl Keeper {
     /// Accepts a connection from the next host program. Only one program is served at a time, so
     /// this first checks whether the previous one has just disconnected.
     pub(crate) fn accept_host(&mut self, now: u64) {
-        let Some(door) = self.reconnect_socket.as_ref().map(AsRawFd::as_raw_fd) else { return };
+        let Some(listener) = self.reconnect_socket.as_ref().map(AsRawFd::as_raw_fd) else { return };
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // The peer is not checked, because only the owner can access the directory.
         // SAFETY: null address pointers are allowed.
         let next =
-            unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
+            unsafe { libc::accept4(listener, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
         let Ok(next) = sys::owned(next) else { return };
         self.check_host();
         self.receive(now, usize::MAX);
@@ -266,8 +264,8 @@ impl Keeper {
     /// Stops accepting host programs. The next program then starts its own keeper, which waits for
     /// this one to exit.
     pub(crate) fn close_reconnect_socket(&mut self) {
-        if let Some(door) = self.reconnect_socket.take() {
-            self.epoll.remove(door.as_raw_fd());
+        if let Some(listener) = self.reconnect_socket.take() {
+            self.epoll.remove(listener.as_raw_fd());
         }
     }
 

@@ -212,8 +212,12 @@ impl Image {
             head.flags |= HAS_DIRECTORY;
             head.directory = reserve(directory.len());
         }
-        head.flags |= if self.ids.is_some() { HAS_IDS } else { 0 };
-        head.flags |= if self.bound { BOUND } else { 0 };
+        if self.ids.is_some() {
+            head.flags |= HAS_IDS;
+        }
+        if self.bound {
+            head.flags |= BOUND;
+        }
         if let Some(umask) = self.umask {
             head.flags |= HAS_UMASK;
             head.umask = umask;

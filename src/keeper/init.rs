@@ -347,7 +347,8 @@ impl Init {
         }
         let rewritten = self.command.rewrite.iter().find(|(from, _)| i32::from(*from) == signal);
         let signal = rewritten.map_or(signal, |(_, to)| i32::from(*to));
-        let request = is_stop_signal(signal).then(|| self.requests.count(sys::now()));
+        let request =
+            if is_stop_signal(signal) { Some(self.requests.count(sys::now())) } else { None };
         match self.state {
             State::Running => {
                 self.note_stop_signal(signal);
@@ -366,23 +367,25 @@ impl Init {
     }
 
     fn forward_signal(&mut self, signal: i32) {
-        let only = self.command.reach == Reach::Process;
+        let only_command = self.command.reach == Reach::Process;
         let group = self.command.reach == Reach::Group;
         match signal {
             0 => {}
-            libc::SIGTERM if !only && self.tree.is_some() => sys::kill(self.pid, signal, true),
-            libc::SIGTERM if !only => {
+            libc::SIGTERM if !only_command && self.tree.is_some() => {
+                sys::kill(self.pid, signal, true)
+            }
+            libc::SIGTERM if !only_command => {
                 if !self.descendants.signal_all(signal, orphan_reaper(&self.command, self.pid)) {
                     sys::kill(self.pid, signal, true);
                 }
             }
             libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU => {
-                sys::kill(self.pid, signal, !only);
+                sys::kill(self.pid, signal, !only_command);
                 suspend_self();
             }
             libc::SIGCONT => {
                 self.terminal.hand_over(self.pid);
-                sys::kill(self.pid, signal, !only);
+                sys::kill(self.pid, signal, !only_command);
             }
             _ => sys::kill(self.pid, signal, group),
         }
@@ -550,7 +553,7 @@ impl Terminal {
         // SAFETY: the calls take no pointers, and SIGTTOU is blocked.
         unsafe {
             self.fd.is_some_and(|fd| {
-                libc::tcgetpgrp(fd) == child && { libc::tcsetpgrp(fd, self.group) == 0 }
+                libc::tcgetpgrp(fd) == child && libc::tcsetpgrp(fd, self.group) == 0
             })
         }
     }

@@ -55,11 +55,19 @@ pub(crate) const CHANNEL_EVENT: u64 = 0;
 pub(crate) const DAEMON_EVENT: u64 = 1 << 60;
 const SIGNAL_EVENT: u64 = 2 << 60;
 const LOGS_EVENT: u64 = 3 << 60;
-pub(crate) const ENTRY_EVENT: u64 = 4 << 60;
+const ENTRY_EVENT: u64 = 4 << 60;
 pub(crate) const LEASE_EVENT: u64 = 5 << 60;
 const RECONNECT_EVENT: u64 = 6 << 60;
 pub(crate) const STATE_EVENT: u64 = 7 << 60;
 pub(crate) const HOST_EVENT: u64 = 8 << 60;
+
+/// The bits of a generation that fit into the data of an [`ENTRY_EVENT`].
+const GENERATION_MASK: u64 = 0x0fff_ffff;
+
+/// Returns the epoll data for the pidfd of a table entry.
+pub(crate) fn entry_event(slot: u32, generation: u64) -> u64 {
+    ENTRY_EVENT | (generation & GENERATION_MASK) << 32 | u64::from(slot)
+}
 
 /// The delay between taking the log pipes from the daemon and starting to read them.
 pub(crate) const LOG_TAKEOVER_DELAY: u64 = SECOND / 100;
@@ -157,6 +165,8 @@ pub(crate) struct Orphans {
 
 pub(crate) struct Keeper {
     pub epoll: Epoll,
+
+    // ---- processes ----
     pub table: Table,
     pub starter: Starter,
     /// The user of each starter slot.
@@ -167,14 +177,23 @@ pub(crate) struct Keeper {
     pub reaped_pidfds: Vec<OwnedFd>,
     /// The number of processes started so far.
     pub start_count: u64,
+
+    // ---- the daemon, and what the keeper holds for it ----
     pub daemon: Daemon,
     pub shutdown: Shutdown,
     pub orphans: Orphans,
     pub held: HeldDescriptors,
+
+    // ---- log pipes ----
     pub logs: LogPipes,
     pub log_monitor: LogMonitor,
+
+    // ---- killing services ----
     pub lease: Lease,
+    /// The `cgroup.kill` file of the cgroup that contains all services.
     pub cgroup_kill: Option<File>,
+
+    // ---- the keeper's own process ----
     /// Whether the keeper acts as an init, which sends SIGTERM to all remaining processes after
     /// the loop.
     pub init: bool,
@@ -185,12 +204,16 @@ pub(crate) struct Keeper {
     pub systemd: SystemdState,
     pub replace: Replacement,
     pub state_dir: StateDirectory,
+
+    // ---- the host program ----
     /// The socket that the next host program connects to, if the services are to outlive the
     /// current one.
     pub reconnect_socket: Option<OwnedFd>,
     /// The pidfd of the host program that connected last, until that program exits.
     pub host_pidfd: Option<OwnedFd>,
     pub stand_in: StandIn,
+
+    // ---- memory and buffers ----
     /// When to release the memory that was needed only during startup.
     pub trim_at: Option<u64>,
     pub message: Message,
@@ -288,13 +311,13 @@ impl Keeper {
         let mut held = held.into_iter().map(|held| held.pidfd).collect();
         keeper.watch_state_dir(&config.state);
         match TableFile::open(&config.state) {
-            Ok((tab, past)) => {
-                keeper.table.file = Some(tab);
-                if !past.is_empty() {
+            Ok((file, saved)) => {
+                keeper.table.file = Some(file);
+                if !saved.is_empty() {
                     // The pidfds of adopted processes must not take the numbers of the windows.
                     keeper.starter.grow_to(slots)?;
                 }
-                let (alive, ended) = keeper.take_over(past, &mut held, &|name, generation| {
+                let (alive, ended) = keeper.take_over(saved, &mut held, &|name, generation| {
                     (config.members)(&config.state, name, generation)
                 });
                 if alive + ended > 0 && handed.is_none() {
@@ -328,23 +351,26 @@ impl Keeper {
     }
 
     /// Creates the keeper process of a host program. `fd` is the keeper's end of the channel, and
-    /// `door` is the socket that the next host program connects to.
-    pub fn new_hosted(mut fd: OwnedFd, mut door: Option<OwnedFd>) -> std::io::Result<Keeper> {
+    /// `reconnect_socket` is the socket that the next host program connects to.
+    pub fn new_hosted(
+        mut fd: OwnedFd,
+        mut reconnect_socket: Option<OwnedFd>,
+    ) -> std::io::Result<Keeper> {
         let inherited = setup::prepare_process()?;
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         sys::move_above(&mut fd, start::first_fd_above_windows(slots));
-        if let Some(door) = &mut door {
-            sys::move_above(door, start::first_fd_above_windows(slots));
+        if let Some(reconnect_socket) = &mut reconnect_socket {
+            sys::move_above(reconnect_socket, start::first_fd_above_windows(slots));
         }
         let mut keeper = Keeper::new(Starter::new(slots, inherited, true)?, slots)?;
         let signals = open_signalfd(false)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
         keeper.signals = Some(signals);
-        if let Some(door) = &door {
-            keeper.epoll.add(door.as_raw_fd(), libc::EPOLLIN, RECONNECT_EVENT)?;
+        if let Some(reconnect_socket) = &reconnect_socket {
+            keeper.epoll.add(reconnect_socket.as_raw_fd(), libc::EPOLLIN, RECONNECT_EVENT)?;
         }
         keeper.daemon.state = DaemonState::HostProgram;
-        keeper.reconnect_socket = door;
+        keeper.reconnect_socket = reconnect_socket;
         keeper.attach_host(fd)?;
         Ok(keeper)
     }
@@ -462,18 +488,23 @@ impl Keeper {
     }
 
     pub fn exit_code_if_done(&self) -> Option<u8> {
-        let alone = matches!(
+        let has_no_daemon = matches!(
             self.daemon.state,
             DaemonState::Gone | DaemonState::Backoff { .. } | DaemonState::HostProgram
         );
-        let left = self.reconnect_socket.is_some() && self.daemon.channel.is_none();
-        let stopped = left
+        let awaits_next_host = self.reconnect_socket.is_some() && self.daemon.channel.is_none();
+        let ends_without_request = awaits_next_host
             || matches!(
                 self.shutdown.stage,
                 ShutdownStage::Terminated { .. } | ShutdownStage::Killed
             );
-        let code = self.daemon.exit_code.or(stopped.then_some(TRY_AGAIN))?;
-        (alone && self.daemon.channel.is_none() && self.table.alive_count() == 0).then_some(code)
+        let code = match self.daemon.exit_code {
+            Some(code) => code,
+            None if ends_without_request => TRY_AGAIN,
+            None => return None,
+        };
+        (has_no_daemon && self.daemon.channel.is_none() && self.table.alive_count() == 0)
+            .then_some(code)
     }
 
     fn handle_event(&mut self, data: u64, events: u32, now: u64) {
@@ -498,11 +529,10 @@ impl Keeper {
             STATE_EVENT => self.schedule_state_check(now),
             _ => {
                 let slot = data as u32;
-                let generation = data >> 32 & 0x0fff_ffff;
-                if self
-                    .table
-                    .get(slot)
-                    .is_some_and(|e| e.is_alive() && e.generation & 0x0fff_ffff == generation)
+                let generation = data >> 32 & GENERATION_MASK;
+                if let Some(entry) = self.table.get(slot)
+                    && entry.is_alive()
+                    && entry.generation & GENERATION_MASK == generation
                 {
                     self.reap(slot);
                 }
@@ -571,7 +601,9 @@ impl Keeper {
     // ---- reports ----
 
     fn send_reports(&mut self) {
-        while let Some(channel) = self.daemon.channel.as_mut().filter(|c| !c.blocked) {
+        while let Some(channel) = &mut self.daemon.channel
+            && !channel.blocked
+        {
             self.message.clear();
             let state = PendingReports {
                 table: &self.table,
@@ -593,9 +625,12 @@ impl Keeper {
                 }
                 Phase::HeldDescriptors(from) => {
                     let held = (from..from + composed.held).filter_map(|n| self.held.get(n));
-                    held.zip(&mut descriptors)
-                        .map(|((_, fd), place)| *place = fd.as_raw_fd())
-                        .count()
+                    let mut count = 0;
+                    for ((_, fd), place) in held.zip(&mut descriptors) {
+                        *place = fd.as_raw_fd();
+                        count += 1;
+                    }
+                    count
                 }
                 Phase::Lease(_) | Phase::Entries(_) | Phase::Live => 0,
             };
@@ -603,7 +638,9 @@ impl Keeper {
             match send(channel.fd.as_raw_fd(), self.message.bytes(), &descriptors[..count]) {
                 Ok(()) => {
                     self.table.mark_sent(composed.pending);
-                    self.lease.changed &= !composed.lease;
+                    if composed.lease {
+                        self.lease.changed = false;
+                    }
                     self.daemon.pending_signals &= !composed.signals;
                     self.daemon.unconfirmed_signals |= composed.signals;
                     channel.mark_sent(composed);

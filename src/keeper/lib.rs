@@ -174,7 +174,7 @@ pub fn resume(members: Members) -> Option<u8> {
 /// using it. Fails if there is no table from this boot, or if the table has a different format
 /// ([`LANGUAGE`]).
 pub fn look(state: &Path) -> io::Result<usize> {
-    saved_table::read_entries(state).map(|marks| marks.len())
+    saved_table::read_entries(state).map(|entries| entries.len())
 }
 
 fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {

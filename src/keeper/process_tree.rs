@@ -41,14 +41,14 @@ pub struct Noted {
 /// is running. Each is checked against PID reuse. The result is empty if there is no table from
 /// this boot.
 pub fn noted(state: &Path) -> Vec<Noted> {
-    let marks = saved_table::read_entries(state).unwrap_or_default().into_iter();
-    let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.exists());
+    let entries = saved_table::read_entries(state).unwrap_or_default().into_iter();
+    let alive = entries.filter(|entry| entry.stage == Stage::Alive && entry.identity.exists());
     alive
-        .filter(|mark| ProcStat::read(mark.identity.pid).is_some_and(|stat| !stat.zombie))
-        .map(|mark| Noted {
-            name: String::from_utf8_lossy(&mark.name).into_owned(),
-            generation: mark.generation,
-            pid: mark.identity.pid,
+        .filter(|entry| ProcStat::read(entry.identity.pid).is_some_and(|stat| !stat.zombie))
+        .map(|entry| Noted {
+            name: String::from_utf8_lossy(&entry.name).into_owned(),
+            generation: entry.generation,
+            pid: entry.identity.pid,
         })
         .collect()
 }

@@ -282,7 +282,9 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
                 pipe = bytes.try_into().ok().map(|slot| (u32::from_ne_bytes(slot), fd()))
             }
             Some(Tag::Segment) => {
-                handed.logs.extend(pipe.take().map(|(slot, pipe)| (slot, pipe, fd())))
+                if let Some((slot, pipe)) = pipe.take() {
+                    handed.logs.push((slot, pipe, fd()));
+                }
             }
             Some(Tag::Term) => handed.lease.term = decode_term(bytes),
             Some(Tag::Group) => handed.lease.groups.push(GroupHandover {

@@ -27,8 +27,8 @@ impl Keeper {
     /// Starts using a channel to a new daemon, which first receives the snapshot.
     pub fn attach_channel(&mut self, fd: OwnedFd) -> std::io::Result<()> {
         self.epoll.add(fd.as_raw_fd(), libc::EPOLLIN, CHANNEL_EVENT)?;
-        let stops = self.shutdown.stage != ShutdownStage::NotRequested;
-        if stops {
+        let is_shutting_down = self.shutdown.stage != ShutdownStage::NotRequested;
+        if is_shutting_down {
             // The new daemon continues the shutdown.
             self.daemon.pending_signals |= 1 << (libc::SIGTERM - 1);
         }
@@ -37,7 +37,7 @@ impl Keeper {
             phase: Phase::Hello,
             blocked: false,
             refused: VecDeque::new(),
-            ping_due: stops,
+            ping_due: is_shutting_down,
             unanswered: 0,
             log_reader_changed: false,
             orphans: 0,
@@ -55,13 +55,13 @@ impl Keeper {
             let end = match received {
                 Ok(Some(received)) => {
                     let lost = received.descriptors_lost;
-                    let obeyed = self.handle_message(
+                    let handled = self.handle_message(
                         &buffer[..received.length],
                         received.descriptors,
                         lost,
                         now,
                     );
-                    obeyed.err().map(|()| Disconnect::Malformed)
+                    handled.err().map(|()| Disconnect::Malformed)
                 }
                 Ok(None) => {
                     self.buffer = buffer;
@@ -188,18 +188,18 @@ impl Keeper {
             }
             Order::Undefine { slot } => {
                 // A queued start still needs the definition.
-                if let Some(entry) =
-                    self.table.get_mut(slot).filter(|entry| entry.state() != EntryState::Waiting)
+                if let Some(entry) = self.table.get_mut(slot)
+                    && entry.state() != EntryState::Waiting
                 {
                     entry.image = None;
                     entry.output = None;
                 }
             }
             Order::Ack { slot, generation } => {
-                let entry = self.table.get(slot).filter(|e| e.generation == generation);
-                if entry.is_some_and(|e| {
-                    matches!(e.state(), EntryState::Ended(_) | EntryState::Failed(_))
-                }) {
+                if let Some(entry) = self.table.get(slot)
+                    && entry.generation == generation
+                    && matches!(entry.state(), EntryState::Ended(_) | EntryState::Failed(_))
+                {
                     self.table.set_state(slot, EntryState::Idle);
                 }
             }

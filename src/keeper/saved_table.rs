@@ -155,8 +155,10 @@ impl Record {
     /// Decodes the record. Returns `None` if it is partly written, was never written, or is
     /// invalid.
     fn decode(&self) -> Option<SavedEntry> {
+        if self.sequence == 0 || self.checksum != self.compute_checksum() {
+            return None;
+        }
         let stage = match (self.stage, self.detail) {
-            _ if self.sequence == 0 || self.checksum != self.compute_checksum() => return None,
             (0, _) => Stage::Idle,
             (1, _) => Stage::Cloning,
             (2, _) => Stage::Alive,
@@ -236,13 +238,15 @@ impl TableFile {
         }
 
         let mut tab = TableFile { base: base.cast(), file, reserved: 0, sequences: Vec::new() };
-        let mut past = Vec::new();
-        for (at, copies) in if stale { Vec::new() } else { found } {
+        let mut entries = Vec::new();
+        for (at, record) in if stale { Vec::new() } else { found } {
             tab.sequences.resize(tab.sequences.len().max(at + 1), 0);
-            tab.sequences[at] = copies.sequence;
-            past.extend(copies.decode().map(|mark| (at, mark)));
+            tab.sequences[at] = record.sequence;
+            if let Some(entry) = record.decode() {
+                entries.push((at, entry));
+            }
         }
-        Ok((tab, past))
+        Ok((tab, entries))
     }
 
     /// Returns the path of the file in this state directory.
@@ -339,9 +343,9 @@ fn read_records(file: &File) -> io::Result<Vec<(usize, Record)>> {
                 unsafe { bytes[start..start + RECORD].as_ptr().cast::<Record>().read_unaligned() }
             };
             let valid = [copy(0), copy(1)].into_iter().filter(|record| record.decode().is_some());
-            found.extend(
-                valid.max_by_key(|record| record.sequence).map(|record| (from + at, record)),
-            );
+            if let Some(newest) = valid.max_by_key(|record| record.sequence) {
+                found.push((from + at, newest));
+            }
         }
         from += places;
     }
@@ -368,9 +372,9 @@ fn next_data_offset(file: &File, at: usize) -> Option<usize> {
 pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let file = File::open(state.join(FILE))?;
     let header = header();
-    let mut there = vec![0; header.len()];
-    file.read_exact_at(&mut there, 0)?;
-    if there != header || file.metadata()?.len() != LENGTH as u64 {
+    let mut stored_header = vec![0; header.len()];
+    file.read_exact_at(&mut stored_header, 0)?;
+    if stored_header != header || file.metadata()?.len() != LENGTH as u64 {
         return Err(io::Error::other(format!(
             "{FILE} was written by another woodward version, before the last boot, or in another namespace"
         )));
@@ -379,9 +383,9 @@ pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     if predates_pid_1(&found) {
         return Err(io::Error::other(format!("{FILE} is from an earlier run of this container")));
     }
-    let marks =
+    let entries =
         found.into_iter().filter(|(at, _)| *at != DAEMON_INDEX).filter_map(|(_, r)| r.decode());
-    Ok(marks.filter(|mark| mark.stage != Stage::Idle).collect())
+    Ok(entries.filter(|entry| entry.stage != Stage::Idle).collect())
 }
 
 /// Builds the file header from the magic, the PID namespace and the boot ID. Processes from another

@@ -217,7 +217,7 @@ impl Starter {
             .ok_or(Failure { step: Step::Prepare, errno: libc::EAGAIN })?;
 
         let null = self.null.as_raw_fd();
-        let hush = self.open_stdin.as_raw_fd();
+        let open_stdin = self.open_stdin.as_raw_fd();
         let slot = &mut self.slots[at];
         slot.used = 0;
         let mut job = load_job(slot, start)?;
@@ -233,7 +233,7 @@ impl Starter {
             None => null,
         };
         job.stdio = match job.head.stdin {
-            n if n == Stdin::Open as u32 => [hush, output, output],
+            n if n == Stdin::Open as u32 => [open_stdin, output, output],
             n if n == Stdin::Inherit as u32 && start.output.is_none() => [-1; 3],
             n if n == Stdin::Inherit as u32 => [-1, output, output],
             _ => [null, output, output],
@@ -242,12 +242,14 @@ impl Starter {
             job.extras[i] = (*target as RawFd, copy_to_window(fd.as_raw_fd())?);
         }
         job.extra_count = start.extras.len();
-        if let Some(fd) = start.cgroup.filter(|_| !self.clone3) {
+        if let Some(fd) = start.cgroup
+            && !self.clone3
+        {
             job.cgroup = copy_to_window(fd)?;
         }
 
         let highest = slot.window.iter().map(AsRawFd::as_raw_fd).max().unwrap_or(2);
-        job.window_end = highest.max(null).max(hush) + 1;
+        job.window_end = highest.max(null).max(open_stdin) + 1;
         job.inherited = self.inherited;
         if !self.clone3 {
             // Only `clone3` can reset signal handlers, and a host program's handlers must not run
@@ -270,7 +272,8 @@ impl Starter {
         if lacks_clone3(pid) {
             // The fallback needs another job, in which the child joins its cgroup and resets the
             // handlers.
-            if std::mem::take(&mut self.clone3) {
+            if self.clone3 {
+                self.clone3 = false;
                 self.release(at);
                 return self.start(start, now);
             }

@@ -56,7 +56,8 @@ impl Keeper {
         {
             self.epoll.remove(removals.as_raw_fd());
             // Closing the descriptor now would block for 10 ms or more, until Linux has freed the
-            // watch. SAFETY: the call takes no pointers.
+            // watch.
+            // SAFETY: the call takes no pointers.
             unsafe { libc::inotify_rm_watch(removals.as_raw_fd(), watch) };
             self.state_dir.due = Some(now + RESTORE_DELAY);
         }

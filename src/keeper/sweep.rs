@@ -32,16 +32,16 @@ pub fn sweep(
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
     };
-    let (mut tab, past) = TableFile::open(state)?;
+    let (mut table, past) = TableFile::open(state)?;
 
-    let alive = past.iter().filter(|(_, mark)| mark.stage == Stage::Alive);
+    let alive = past.iter().filter(|(_, entry)| entry.stage == Stage::Alive);
     let running = alive
         .clone()
-        .filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.identity.exists())
+        .filter(|(at, entry)| *at != saved_table::DAEMON_INDEX && entry.identity.exists())
         .count();
     let mut left: Vec<(bool, u64, OwnedFd)> = alive
-        .filter_map(|(at, mark)| {
-            Some((*at == saved_table::DAEMON_INDEX, mark.start_order, mark.identity.open()?))
+        .filter_map(|(at, entry)| {
+            Some((*at == saved_table::DAEMON_INDEX, entry.start_order, entry.identity.open()?))
         })
         .collect();
     left.sort_by_key(|(daemon, order, _)| (!daemon, std::cmp::Reverse(*order)));
@@ -65,12 +65,12 @@ pub fn sweep(
     // Without cgroups or `pidfd_open`, the remaining processes are found by their sessions.
     let noted = past
         .iter()
-        .filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
-    kill_sessions(noted.map(|(_, mark)| &mark.identity));
+        .filter(|(at, entry)| *at != saved_table::DAEMON_INDEX && entry.stage == Stage::Alive);
+    kill_sessions(noted.map(|(_, entry)| &entry.identity));
 
-    for (at, mut mark) in past {
-        mark.stage = Stage::Idle;
-        tab.write(at, &mark);
+    for (at, mut entry) in past {
+        entry.stage = Stage::Idle;
+        table.write(at, &entry);
     }
     Ok(Ok(running))
 }

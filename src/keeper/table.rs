@@ -88,8 +88,9 @@ impl ProcessEntry {
     /// Returns whether this is a helper that the next daemon may adopt.
     pub fn is_hook(&self) -> bool {
         let number = self.name().split(|byte| *byte == HELPER).nth(1);
-        number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u32>().ok())
-            >= Some(wire::FIRST_HOOK)
+        let number =
+            number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u32>().ok());
+        number.is_some_and(|number| number >= wire::FIRST_HOOK)
     }
 
     /// Returns whether the entry has a process that has not been reaped yet.
@@ -255,30 +256,30 @@ impl Table {
     pub fn save_cloning(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
         entry.identity = ProcessIdentity { pid: 0, inode: 0, born: [sys::since_boot(), 0] };
-        let mark = entry.to_saved(Stage::Cloning);
-        if let Some(tab) = &mut self.file {
-            tab.write(saved_table::record_index(slot), &mark);
+        let saved = entry.to_saved(Stage::Cloning);
+        if let Some(file) = &mut self.file {
+            file.write(saved_table::record_index(slot), &saved);
         }
     }
 
     /// Saves the identity of the current daemon. A PID of 0 means that there is none.
     pub fn save_daemon(&mut self, identity: &ProcessIdentity) {
         let stage = if identity.pid > 0 { Stage::Alive } else { Stage::Idle };
-        let mark = SavedEntry {
+        let saved = SavedEntry {
             name: b"daemon".to_vec(),
             generation: 0,
             stage,
             identity: *identity,
             start_order: 0,
         };
-        if let Some(tab) = &mut self.file {
-            tab.write(saved_table::DAEMON_INDEX, &mark);
+        if let Some(file) = &mut self.file {
+            file.write(saved_table::DAEMON_INDEX, &saved);
         }
     }
 
     /// Switches to a new table file and saves all entries in it.
-    pub fn save_all_to(&mut self, tab: TableFile) {
-        self.file = Some(tab);
+    pub fn save_all_to(&mut self, file: TableFile) {
+        self.file = Some(file);
         for slot in 0..self.entries.len() as u32 {
             if self.get(slot).is_some() {
                 self.save(slot);
@@ -294,16 +295,17 @@ impl Table {
             EntryState::Ended(status) => Stage::Ended(status),
             EntryState::Failed(failure) => Stage::Failed(failure),
         };
-        let mark = entry.to_saved(stage);
-        if let Some(tab) = &mut self.file {
-            tab.write(saved_table::record_index(slot), &mark);
+        let saved = entry.to_saved(stage);
+        if let Some(file) = &mut self.file {
+            file.write(saved_table::record_index(slot), &saved);
         }
     }
 
     /// Queues a report of this entry's state for the daemon.
     pub fn mark_pending(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
-        if !std::mem::replace(&mut entry.pending, true) {
+        if !entry.pending {
+            entry.pending = true;
             self.pending.push_back(slot);
         }
     }

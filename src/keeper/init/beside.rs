@@ -119,7 +119,9 @@ fn describe_signal(signal: i32) -> String {
 impl Tree {
     fn stop(&mut self) {
         self.deadline = None;
-        if let Some(keeper) = self.keeper.filter(|_| !self.is_stopping) {
+        if let Some(keeper) = self.keeper
+            && !self.is_stopping
+        {
             InitRequest::Stop.send(keeper, libc::SIGTERM);
             self.is_stopping = true;
         }

@@ -158,11 +158,11 @@ impl Jumps {
     }
 
     fn corrected(&self, deadline: u64, hold: u64) -> u64 {
-        let by = self
-            .last
-            .filter(|(at, _)| deadline.saturating_sub(hold) <= *at)
-            .map_or(0, |(_, by)| by);
-        deadline.saturating_sub(by)
+        let sent_at = deadline.saturating_sub(hold);
+        match self.last {
+            Some((jumped_at, size)) if sent_at <= jumped_at => deadline.saturating_sub(size),
+            _ => deadline,
+        }
     }
 }
 

@@ -100,6 +100,13 @@ struct Term {
     expired_at: Option<u64>,
 }
 
+impl Term {
+    /// Returns whether this term has that number and has not expired.
+    fn is_active(&self, number: u64) -> bool {
+        self.number == number && self.expired_at.is_none()
+    }
+}
+
 /// A failover group whose processes are killed when its term expires.
 struct BoundGroup {
     name: Vec<u8>,
@@ -134,10 +141,9 @@ impl Lease {
         let Some(group) = self.groups.iter().find(|group| group.contains(name)) else {
             return LeaseState::Unbound;
         };
-        let stands = self.term.is_some_and(|term| {
-            term.number == group.term && term.expired_at.is_none() && term.deadline.is_some()
-        });
-        if stands { LeaseState::Valid } else { LeaseState::Invalid }
+        let is_valid =
+            self.term.is_some_and(|term| term.is_active(group.term) && term.deadline.is_some());
+        if is_valid { LeaseState::Valid } else { LeaseState::Invalid }
     }
 
     /// Returns the lease status to report to the daemon, or `None` if no term has ever begun.
@@ -169,8 +175,8 @@ impl Lease {
         // Whole seconds are too coarse for a short lease time. If a renewal were skipped because
         // less than a second is left, a node whose heartbeats are merely slow would lose
         // its address.
-        let coarse = self.term.as_ref().is_some_and(|term| term.hold < SHORT_HOLD);
-        let least = u64::from(coarse && left > 0);
+        let is_short = self.term.as_ref().is_some_and(|term| term.hold < SHORT_HOLD);
+        let min_seconds = u64::from(is_short && left > 0);
         // A group from an earlier term may still be bound while its processes die. Its addresses
         // must not be renewed.
         let current = self.term.map(|term| term.number);
@@ -178,11 +184,12 @@ impl Lease {
             self.groups.iter_mut().filter(|group| when == When::End || Some(group.term) == current)
         {
             for message in group.messages.iter_mut().filter(|message| message.when == when) {
-                if let Err(errno) = self.sockets.send(message, left, least) {
-                    self.refused = (
-                        self.refused.0 + 1,
-                        if self.refused.0 == 0 { errno } else { self.refused.1 },
-                    );
+                if let Err(errno) = self.sockets.send(message, left, min_seconds) {
+                    let (count, first_errno) = &mut self.refused;
+                    if *count == 0 {
+                        *first_errno = errno;
+                    }
+                    *count += 1;
                 }
             }
         }
@@ -250,11 +257,8 @@ impl Keeper {
         }
 
         self.lease.changed = true;
-        if let Some(term) = self
-            .lease
-            .term
-            .as_mut()
-            .filter(|term| number == term.number && term.expired_at.is_none())
+        if let Some(term) = &mut self.lease.term
+            && term.is_active(number)
         {
             term.hold = hold * MILLISECOND;
             self.set_jump_window(hold * MILLISECOND);
@@ -315,11 +319,9 @@ impl Keeper {
         messages: &[u8],
     ) -> Result<(), ()> {
         self.lease.changed = true;
-        let stands = self
-            .lease
-            .term
-            .filter(|standing| standing.expired_at.is_none() && standing.number == term);
-        let Some(standing) = stands else { return Ok(()) };
+        let Some(active) = self.lease.term.filter(|latest| latest.is_active(term)) else {
+            return Ok(());
+        };
 
         let known = self.lease.groups.iter().position(|group| group.name == name);
         if known.is_none() && self.lease.groups.len() >= renewals::GROUPS {
@@ -343,7 +345,7 @@ impl Keeper {
         }
 
         self.lease.real_time.acquire();
-        if let Some(deadline) = standing.deadline {
+        if let Some(deadline) = active.deadline {
             self.lease.send_netlink(When::Arm, deadline.saturating_sub(clocks::boot()));
         }
         Ok(())
@@ -352,9 +354,7 @@ impl Keeper {
     /// Handles [`crate::wire::Order::Arm`], which sets the lease deadline.
     pub fn arm_lease(&mut self, number: u64, arming: u64, deadline: u64) {
         self.lease.changed = true;
-        let Some(term) =
-            self.lease.term.filter(|term| term.number == number && term.expired_at.is_none())
-        else {
+        let Some(term) = self.lease.term.filter(|term| term.is_active(number)) else {
             return;
         };
         let now = clocks::boot();
@@ -383,7 +383,7 @@ impl Keeper {
     /// Handles [`crate::wire::Order::EndTerm`].
     pub fn end_term(&mut self, number: u64) {
         self.lease.changed = true;
-        if self.lease.term.is_some_and(|term| term.number == number && term.expired_at.is_none()) {
+        if self.lease.term.is_some_and(|term| term.is_active(number)) {
             self.expire_lease();
         }
     }
@@ -408,20 +408,19 @@ impl Keeper {
         let Some(deadline) = self.lease.deadline() else { return };
         let Some(clocks) = &mut self.lease.clocks else { return };
         let (now, jump) = clocks.read();
-        let nearer = deadline.saturating_sub(jump);
-        let by = jump + self.lease.term.map_or(0, |term| term.shortened_by);
-        if now >= nearer {
+        let corrected = deadline.saturating_sub(jump);
+        let total_jump = jump + self.lease.term.map_or(0, |term| term.shortened_by);
+        if now >= corrected {
             // Blame the clock jumps only if the deadline would not have passed without them.
-            self.lease.clock_jump = if now < nearer + by { by } else { 0 };
+            self.lease.clock_jump = if now < corrected + total_jump { total_jump } else { 0 };
             self.expire_lease();
         } else if jump > 0 {
-            clocks.set_deadline(nearer);
-            self.lease.term = self.lease.term.map(|term| Term {
-                deadline: Some(nearer),
-                shortened_by: by,
-                ..term
-            });
-            self.lease.send_netlink(When::Arm, nearer - now);
+            clocks.set_deadline(corrected);
+            if let Some(term) = &mut self.lease.term {
+                term.deadline = Some(corrected);
+                term.shortened_by = total_jump;
+            }
+            self.lease.send_netlink(When::Arm, corrected - now);
             self.lease.changed = true;
         }
     }
@@ -463,25 +462,25 @@ impl Keeper {
         // Signal the main processes directly first. Writing to a cgroup file takes a lock that
         // other programs can hold for tens of milliseconds while they move processes.
         self.kill_entries();
-        let all = self.lease.kill_cgroups();
-        let killed = clocks::boot();
+        let has_killed_all = self.lease.kill_cgroups();
+        let killed_at = clocks::boot();
         self.lease.kill_latency =
-            self.lease.deadline().map_or(0, |deadline| killed.saturating_sub(deadline));
+            self.lease.deadline().map_or(0, |deadline| killed_at.saturating_sub(deadline));
         self.lease.send_netlink(When::End, 0);
         let at = clocks::boot();
         if let Some(term) = &mut self.lease.term {
             term.expired_at = Some(at);
         }
         // The remaining steps are not urgent.
-        if !all {
+        if !has_killed_all {
             self.kill_marked();
         }
         let lease = &self.lease;
-        let over = |slot: u32| {
+        let has_no_lease = |slot: u32| {
             self.table.get(slot).is_some_and(|e| lease.state_for(e.name()) == LeaseState::Invalid)
         };
         let waiting: Vec<u32> =
-            self.start_queue.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
+            self.start_queue.iter().map(|w| w.slot).filter(|&slot| has_no_lease(slot)).collect();
         for slot in waiting {
             self.cancel_start(slot);
         }

@@ -35,7 +35,9 @@ impl RealTime {
         let mut refused = Vec::new();
         if !self.memory_locked {
             self.memory_locked = lock_memory();
-            refused.extend((!self.memory_locked).then_some("locked memory"));
+            if !self.memory_locked {
+                refused.push("locked memory");
+            }
         }
         if !self.has_priority {
             // SAFETY: a zeroed `sched_param` is valid, and the pointers refer to local values.
@@ -50,9 +52,12 @@ impl RealTime {
                 let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
                 self.has_priority = libc::sched_setscheduler(0, policy, &wanted) == 0;
             }
-            refused.extend((!self.has_priority).then_some("a real-time priority"));
+            if !self.has_priority {
+                refused.push("a real-time priority");
+            }
         }
-        if !refused.is_empty() && !std::mem::replace(&mut self.warned, true) {
+        if !refused.is_empty() && !self.warned {
+            self.warned = true;
             log_line(&format!(
                 "the keeper process runs without {}: on a busy host it may kill failover groups too late when the lease expires",
                 refused.join(" and ")
@@ -62,13 +67,16 @@ impl RealTime {
 
     /// Unlocks the memory and restores the previous scheduling policy.
     pub fn release(&mut self) {
-        if std::mem::take(&mut self.memory_locked) {
+        if self.memory_locked {
+            self.memory_locked = false;
             // SAFETY: the call takes no arguments.
             unsafe { libc::munlockall() };
         }
-        if let Some((policy, priority)) =
-            self.previous_policy.take().filter(|_| std::mem::take(&mut self.has_priority))
+        // The previous policy is forgotten even if the priority was denied.
+        if let Some((policy, priority)) = self.previous_policy.take()
+            && self.has_priority
         {
+            self.has_priority = false;
             // SAFETY: a zeroed `sched_param` is valid, and the pointer refers to a local value.
             unsafe {
                 let mut former: libc::sched_param = std::mem::zeroed();

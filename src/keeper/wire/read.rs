@@ -77,8 +77,10 @@ impl<'a> Records<'a> {
                     return Err(Malformed);
                 };
                 let (name, rest) = rest.split_at_checked(usize::from(named)).ok_or(Malformed)?;
-                let image =
-                    rest.get(..length as usize).filter(|_| !name.is_empty()).ok_or(Malformed)?;
+                if name.is_empty() {
+                    return Err(Malformed);
+                }
+                let image = rest.get(..length as usize).ok_or(Malformed)?;
                 Order::DefineOnce {
                     slot: check_bound(r.slot, SLOTS)?,
                     name,
@@ -154,15 +156,7 @@ impl<'a> Records<'a> {
             _ => return Err(Malformed),
         };
 
-        let expected = match &order {
-            Order::Define { output, .. } => 1 + usize::from(*output),
-            Order::DefineOnce { output, .. } => usize::from(*output),
-            Order::Spawn { cgroup, targets, .. } => targets.count + usize::from(*cgroup),
-            Order::Cgroup | Order::Put { .. } | Order::Replace | Order::Watchdog { .. } => 1,
-            Order::Bind { cgroup, .. } => 2 * usize::from(*cgroup),
-            Order::Log { .. } => 2,
-            _ => 0,
-        };
+        let expected = descriptor_count(&order);
         if r.descriptors == expected { Ok(Some((order, expected))) } else { Err(Malformed) }
     }
 
@@ -225,6 +219,19 @@ impl<'a> Records<'a> {
         let payload = &self.rest[HEADER_SIZE..length];
         self.rest = &self.rest[length..];
         Ok(Some(Record { kind, descriptors: usize::from(descriptors), slot, generation, payload }))
+    }
+}
+
+/// Returns the number of descriptors that belong to a request.
+fn descriptor_count(order: &Order) -> usize {
+    match order {
+        Order::Define { output, .. } => 1 + usize::from(*output),
+        Order::DefineOnce { output, .. } => usize::from(*output),
+        Order::Spawn { cgroup, targets, .. } => targets.count + usize::from(*cgroup),
+        Order::Cgroup | Order::Put { .. } | Order::Replace | Order::Watchdog { .. } => 1,
+        Order::Bind { cgroup, .. } => 2 * usize::from(*cgroup),
+        Order::Log { .. } => 2,
+        _ => 0,
     }
 }
 
