@@ -29,7 +29,9 @@ fn an_array_fails_over_when_its_host_dies() {
         ("acs", fs::read_to_string(&array.tree).expect("a tree")),
         ("acs.d/site", format!("[vars]\n{vars}{}", FAILOVER.replace("TIMING", timing()))),
     ];
-    HOSTS.iter().for_each(|host| bed.woodward(host, &trees));
+    for host in HOSTS {
+        bed.woodward(host, &trees);
+    }
     let all = array.containers.to_string();
     let home_of_all = |hosts: &[&'static str]| {
         hosts

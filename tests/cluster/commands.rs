@@ -46,7 +46,9 @@ impl Site {
         let nodes = nodes.iter().map(|node| (*node, Bed::new())).collect();
         let mut site = Site { nodes, trees, etcd };
         let names: Vec<&str> = site.nodes.iter().map(|(name, _)| *name).collect();
-        names.iter().for_each(|name| site.start(name));
+        for name in names.iter() {
+            site.start(name);
+        }
         site.wait("all groups to be up", |sheet| {
             let groups = sheet["groups"].as_array().expect("an array");
             let up = groups.iter().filter(|group| group["phase"] == "active").count();

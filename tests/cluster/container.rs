@@ -23,7 +23,9 @@ fn a_container_moves_with_its_tree() {
         timing(),
         root.path()
     );
-    HOSTS.iter().for_each(|host| bed.woodward(host, &[("t", tree.clone())]));
+    for host in HOSTS {
+        bed.woodward(host, &[("t", tree.clone())]);
+    }
     let runs = |host: &str| !bed.lines(host, "pgrep -fx 'sleep 4711'").is_empty();
     let first = bed.wait("the container to run", |_| HOSTS.into_iter().find(|host| runs(host)));
     bed.run(&["kill", first]);

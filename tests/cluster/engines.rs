@@ -180,7 +180,9 @@ fn run_all_faults(engine: Backend, shared: &Path) -> Vec<(&'static str, &'static
     trial.inject("a crash", false, Trial::kill_the_writer);
     trial
         .inject("a crash loop", true, |trial| drop(trial.bed.shell(&trial.host, "touch /run/bad")));
-    HOSTS.iter().for_each(|host| drop(trial.bed.shell(host, "rm -f /run/bad")));
+    for host in HOSTS {
+        trial.bed.shell(host, "rm -f /run/bad");
+    }
     trial.cluster_command(&["forgive", "twin"]);
     let drained = trial.host.clone();
     trial.inject("a drain", true, |trial| trial.cluster_command(&["drain", &trial.host]));

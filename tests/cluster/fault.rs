@@ -225,7 +225,9 @@ impl Fault {
                         &format!("ip saddr 10.77.0.{standby} udp dport {FAILSAFE_PORT}"),
                     );
                 } else if *self == StoreCutThenStandbysRestart {
-                    others().iter().for_each(|other| DaemonKilled.inject(site, other, group));
+                    for other in others().iter() {
+                        DaemonKilled.inject(site, other, group);
+                    }
                 }
             }
             DaemonKilled => site.daemon(h).into_iter().for_each(|pid| site.signal(h, "KILL", pid)),

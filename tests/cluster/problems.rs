@@ -69,9 +69,9 @@ fn a_quiet_night_sends_nothing() {
         "cluster undrain n1",
     ] {
         nodes[0].client_ok(&command.split(' ').collect::<Vec<_>>());
-        nodes
-            .iter()
-            .for_each(|bed| assert_eq!(list(bed)["problems"], serde_json::json!([]), "{command}"));
+        for bed in nodes.iter() {
+            assert_eq!(list(bed)["problems"], serde_json::json!([]), "{command}");
+        }
     }
 
     // An exiting daemon sends what it still owes, so no message can be missed here.

@@ -67,7 +67,9 @@ fn project() -> Bed {
     bed.write("more/compose.yaml", "services:\n  extra: {image: $IMAGE, volumes: [./x:/x]}\n");
     bed.write("more/own.env", "IMAGE=extra\n");
     bed.write("base.yaml", "services:\n  base: {environment: [BASE=1]}\n");
-    ["a.env", "b.env"].iter().for_each(|name| drop(bed.write(name, "FROM_FILE=1\n")));
+    for name in ["a.env", "b.env"] {
+        bed.write(name, "FROM_FILE=1\n");
+    }
     bed
 }
 

@@ -137,7 +137,9 @@ impl Site {
         let dir = tempfile::tempdir().expect("a directory");
         let site = Site { out: dir.path().join("trees"), dir };
         site.write("Managers/Manager/Manager.xml", "<Manager/>");
-        containers.iter().for_each(|name| site.container(name, "ImplLang=\"cpp\""));
+        for name in containers.iter() {
+            site.container(name, "ImplLang=\"cpp\"");
+        }
         site
     }
 
@@ -365,7 +367,9 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
         site.text("dv02").contains("restart_with = [\"acs-manager\", \"notify\"]"),
         "a container has the usual ID"
     );
-    ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
+    for host in ["dv01", "dv02"] {
+        assert_check_passes(&site.tree(host));
+    }
 
     let output = site.import(
         &[&hosts[..], &["--etcd"]].concat(),
@@ -374,7 +378,9 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     );
     assert!(!output.contains("gas01/acs.toml"), "{output}");
     assert!(site.text("dv01").contains("{ service = \"${tree}/manager\" }"));
-    ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
+    for host in ["dv01", "dv02"] {
+        assert_check_passes(&site.tree(host));
+    }
 }
 
 #[test]

@@ -21,7 +21,9 @@ fn run_command(bed: &Bed, args: &[&str]) -> (i32, String) {
 }
 
 fn assert_contains_all(text: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in\n{text}"));
+    for part in parts.iter() {
+        assert!(text.contains(part), "no {part:?} in\n{text}");
+    }
 }
 
 #[test]

@@ -193,7 +193,9 @@ async fn the_two_signals_that_end_a_login_session_stop_the_tree_in_order() {
         let mut program = spawn_until_ready(command("plain", &directory), &directory);
         let pid = Pid::from_raw(program.0.id().cast_signed());
 
-        signals.into_iter().for_each(|signal| kill(pid, signal).expect("it is not reaped"));
+        for signal in signals {
+            kill(pid, signal).expect("it is not reaped");
+        }
         assert_eq!((program.exit_code(), log(&directory).as_str()), (Some(0), RUN), "{signals:?}");
     }
 }
@@ -247,7 +249,9 @@ async fn the_run_state_survives_cleaners_of_the_temporary_directory() {
     assert!(state.join("unrestorable").exists());
 
     // Other cleaners ignore locks.
-    files.iter().for_each(|file| fs::remove_file(file).expect("it exists"));
+    for file in files.iter() {
+        fs::remove_file(file).expect("it exists");
+    }
     wait::until("the files to be restored", || files.iter().all(|file| file.exists()));
 
     drop(first);

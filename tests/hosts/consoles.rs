@@ -59,7 +59,9 @@ fn top_shows_every_host_and_restarts_a_service_on_one() {
         "20",
         &format!("{} top -H all", program().display()),
     ]);
-    before.iter().for_each(|pid| shows(&pid.to_string()));
+    for pid in before.iter() {
+        shows(&pid.to_string());
+    }
     tmux(&["send-keys", "End", "r"]);
     shows("restart b:t/web? y/n");
     tmux(&["send-keys", "y"]);

@@ -189,7 +189,9 @@ const TREE: &str = "
 fn sigterm_reaches_the_whole_tree() {
     for how in BOTH_MODES {
         let mut init = Init::script(how, &["--grace=50s"], TREE);
-        ["up group", "up session", "up command"].iter().for_each(|word| init.wait_for_output(word));
+        for word in ["up group", "up session", "up command"] {
+            init.wait_for_output(word);
+        }
         init.signal(libc::SIGTERM);
         assert_eq!(init.exit_code(), 5);
         let out = init.read("out");
@@ -202,7 +204,9 @@ fn sigterm_reaches_the_whole_tree() {
 #[test]
 fn in_process_mode_only_the_command_receives_signals() {
     let mut init = Init::script(InitMode::Process, &["--signals=process"], TREE);
-    ["up group", "up session", "up command"].iter().for_each(|word| init.wait_for_output(word));
+    for word in ["up group", "up session", "up command"] {
+        init.wait_for_output(word);
+    }
     let below = children(children(init.pid())[0]);
     init.signal(libc::SIGTERM);
     assert_eq!(init.exit_code(), 5);
@@ -211,7 +215,9 @@ fn in_process_mode_only_the_command_receives_signals() {
     // In this mode, woodward leaves the command's children running.
     let left: Vec<i32> = below.into_iter().filter(|pid| state(*pid).is_some()).collect();
     assert!(left.len() >= 2, "{left:?}");
-    left.iter().for_each(|pid| send_signal(*pid, libc::SIGKILL));
+    for pid in left.iter() {
+        send_signal(*pid, libc::SIGKILL);
+    }
 }
 
 #[test]

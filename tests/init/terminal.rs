@@ -52,9 +52,9 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        descendants(self.script.id() as i32)
-            .into_iter()
-            .for_each(|pid| send_signal(pid, libc::SIGKILL));
+        for pid in descendants(self.script.id() as i32).into_iter() {
+            send_signal(pid, libc::SIGKILL);
+        }
         self.script.kill().ok();
         self.script.wait().ok();
     }

@@ -179,7 +179,9 @@ fn dev_stdout_and_dev_stderr_can_be_opened_by_every_user() {
     for keys in ["user = \"nobody\"", "user = \"12345\"", "user = \"nobody\"\nharden = \"strict\""]
     {
         let init = run(InitMode::Process, &format!("{}{keys}\n", tree(script)));
-        ["web: one", "web: two", "web: three"].iter().for_each(|line| init.wait_for_output(line));
+        for line in ["web: one", "web: two", "web: three"] {
+            init.wait_for_output(line);
+        }
     }
 }
 

@@ -364,7 +364,9 @@ fn a_disk_that_is_mounted_again_gets_what_it_has_missed() {
     let while_unmounted = |commands: &[&[&str]], is_stored: &str| {
         disk.must("umount -l disk");
         bed.wait("the warning", is_reported);
-        commands.iter().for_each(|command| drop(bed.client_ok(command)));
+        for command in commands.iter() {
+            bed.client_ok(command);
+        }
         disk.must("mount --bind spare disk");
         bed.wait("the disk to be up to date", |bed| !is_reported(bed) && disk.succeeds(is_stored));
     };

@@ -42,7 +42,9 @@ fn damaged_revisions_alerts_and_events_are_reported_once_and_kept() {
 
     let damaged = ["state/.revisions/t/index.json", "state/t/history/alerts.json"];
     reboot(&mut bed, |bed| {
-        damaged.iter().for_each(|file| drop(bed.write(file, "{ torn")));
+        for file in damaged.iter() {
+            bed.write(file, "{ torn");
+        }
         let history = "state/t/history/history.jsonl";
         bed.write(history, &bed.read(history).replacen("daemon started", "daemon stirted", 1));
     });

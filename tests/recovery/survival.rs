@@ -80,7 +80,9 @@ fn a_frozen_daemon_of_a_silent_tree_is_replaced_when_it_has_something_to_do() {
     let pid = exits.pid("t/a");
 
     let frozen = [&exits, &is_checked].map(|bed| (bed, daemon_pid(bed).expect("a daemon runs")));
-    frozen.iter().for_each(|(_, daemon)| kill(*daemon, libc::SIGSTOP));
+    for (_, daemon) in frozen.iter() {
+        kill(*daemon, libc::SIGSTOP);
+    }
     kill(pid, libc::SIGKILL);
 
     for (bed, daemon) in frozen {

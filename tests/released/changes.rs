@@ -158,7 +158,9 @@ fn operations_that_waited_under_a_release_are_carried_out() {
         bed.wait("the stop", |bed| bed.state("t/dome") == "stopped");
         assert!(bed.row("t/dome")["reason"].to_string().contains("snow"));
         bed.stop();
-        services.values_mut().for_each(|(service, _)| drop(service.wait()));
+        for (service, _) in services.values_mut() {
+            let _ = service.wait();
+        }
     }
 }
 

@@ -24,9 +24,9 @@ fn released_commands_and_flags_are_still_accepted() {
     if let Some(release) = recording() {
         let mut lines = BTreeSet::new();
         collect_command_lines(&mut Vec::new(), &mut lines);
-        HIDDEN_COMMANDS
-            .iter()
-            .for_each(|verb| collect_command_lines(&mut vec![(*verb).to_owned()], &mut lines));
+        for verb in HIDDEN_COMMANDS.iter() {
+            collect_command_lines(&mut vec![(*verb).to_owned()], &mut lines);
+        }
         return write(
             &release.join("verbs"),
             &lines.into_iter().map(|line| line + "\n").collect::<String>(),
@@ -433,7 +433,9 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
             .for_each(|(key, item)| visit(item, &format!("{at}.{key}"), shape));
     }
     let mut found = BTreeMap::new();
-    values.iter().for_each(|value| visit(value, "", &mut found));
+    for value in values.iter() {
+        visit(value, "", &mut found);
+    }
     found
 }
 

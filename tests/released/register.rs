@@ -185,6 +185,8 @@ pub(super) fn dump(etcd: &Etcd, file: &Path) {
 pub(super) fn restore(etcd: &Etcd, file: &Path) -> BTreeMap<String, Json> {
     let kept: BTreeMap<String, Json> = serde_json::from_str(&read(file)).expect("a dump is JSON");
     etcd.ctl(&["del", "--prefix", "/woodward/"]);
-    kept.iter().for_each(|(key, value)| drop(etcd.ctl(&["put", key, &value.to_string()])));
+    for (key, value) in kept.iter() {
+        etcd.ctl(&["put", key, &value.to_string()]);
+    }
     kept
 }

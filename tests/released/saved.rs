@@ -141,6 +141,8 @@ fn a_killed_run_with_saved_decisions_jobs_and_a_console_is_taken_over() {
         console::send(&bed, "after");
         console::wait_for(&bed, &["logs", "ioc"], "got after");
         bed.stop();
-        services.values_mut().for_each(|(service, _)| drop(service.wait()));
+        for (service, _) in services.values_mut() {
+            let _ = service.wait();
+        }
     }
 }

@@ -192,7 +192,9 @@ fn a_killed_run_of_a_release_is_taken_over() {
         let events = bed.client_ok(&["events", "t/web"]);
         assert!(events.contains("ended: SIGKILL"), "{release}: its facts\n{events}");
         bed.stop();
-        services.values_mut().for_each(|(service, _)| drop(service.wait()));
+        for (service, _) in services.values_mut() {
+            let _ = service.wait();
+        }
     }
 }
 

@@ -213,7 +213,9 @@ fn a_hung_service_is_restarted_in_every_health_check_class() {
     let bed = Bed::up(&format!("id = \"t\"\n{tree}"));
     let before = classes.map(|class| bed.generation(&format!("t/{class}")));
     let begin = Instant::now();
-    classes.iter().for_each(|class| drop(bed.write(class, "")));
+    for class in classes.iter() {
+        bed.write(class, "");
+    }
     let mut back = Vec::new();
     for (class, before) in classes.iter().zip(before) {
         let path = format!("t/{class}");

@@ -123,7 +123,9 @@ fn the_alert_for_giving_up_is_sent_before_woodward_exits() {
         "\nMessage-ID: <",
         "\nTo: Operators <ops@site.test>\r\n",
     ];
-    head.iter().for_each(|words| assert!(text.contains(words), "{words:?} in {text}"));
+    for words in head.iter() {
+        assert!(text.contains(words), "{words:?} in {text}");
+    }
     let json: serde_json::Value =
         serde_json::from_str(&receive(&hooks, "the webhook")).expect("it is JSON");
     assert_eq!(

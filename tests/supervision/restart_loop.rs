@@ -109,7 +109,9 @@ exit 1"#;
             ),
         );
         bed.wait_until_up();
-        ["loop", "client"].into_iter().for_each(|name| wait_for_work(&bed, name));
+        for name in ["loop", "client"] {
+            wait_for_work(&bed, name);
+        }
         bed
     }
 
@@ -205,7 +207,9 @@ exit 1"#;
 
         remove(&bed, "gone");
         bed.client_ok(&["start", "vacuum"]);
-        ["loop", "client"].into_iter().for_each(|name| wait_for_work(&bed, name));
+        for name in ["loop", "client"] {
+            wait_for_work(&bed, name);
+        }
         bed.stop();
     }
 

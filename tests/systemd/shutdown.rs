@@ -62,7 +62,9 @@ fn a_tree_stops_before_its_file_systems_and_does_not_wait_for_an_absent_one() {
     let late = disk(&bed, "late", "After=slow.service\nWants=slow.service");
     let applied = disk(&bed, "applied", "");
     let cyclic = disk(&bed, "cyclic", "After=between.service");
-    ["my-nas", "late", "cyclic"].iter().for_each(|name| add_to_fstab(&bed, name));
+    for name in ["my-nas", "late", "cyclic"] {
+        add_to_fstab(&bed, name);
+    }
     service(
         &bed,
         "slow",
@@ -122,7 +124,9 @@ fn a_child_unit_that_a_mount_requires_stops_with_its_tree() {
     service(&bed, "vpn", "ExecStart=sleep 1000");
     let remote = disk(&bed, "remote", "Requires=vpn.service\nAfter=vpn.service");
     let local = disk(&bed, "local", "");
-    ["remote", "local"].iter().for_each(|name| add_to_fstab(&bed, name));
+    for name in ["remote", "local"] {
+        add_to_fstab(&bed, name);
+    }
     bed.sh("systemctl daemon-reload; systemctl start woodward@t");
 
     bed.sh(&format!("systemctl start {remote} && systemctl start {local}"));

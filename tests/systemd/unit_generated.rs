@@ -35,7 +35,9 @@ fn trees() -> Vec<(PathBuf, PathBuf)> {
     static WRITTEN: Once = Once::new();
     WRITTEN.call_once(|| {
         if std::env::var_os("WOODWARD_UPDATE").is_some() {
-            trees.iter().for_each(|(tree, units)| write(tree, units));
+            for (tree, units) in trees.iter() {
+                write(tree, units);
+            }
         }
     });
     trees

@@ -32,7 +32,9 @@ fn started(tree: &str, flags: &str) -> Systemd {
 }
 
 fn assert_contains(text: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
+    for part in parts.iter() {
+        assert!(text.contains(part), "no {part} in\n{text}");
+    }
 }
 
 #[test]

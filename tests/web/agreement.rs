@@ -267,7 +267,9 @@ fn assert_agreement(cases: &[&Case], timeout: Duration) {
     bed.wait_until_up();
     let console = Console::start(&bed, &[]);
 
-    cases.iter().for_each(|case| case.stage(&bed));
+    for case in cases.iter() {
+        case.stage(&bed);
+    }
 
     let deadline = Deadline::after(scaled(timeout));
     let listed = loop {

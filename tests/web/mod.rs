@@ -121,7 +121,9 @@ pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Opti
     if !headers.iter().any(|header| header.starts_with("Host:")) {
         head.push_str(&format!("Host: {address}\r\n"));
     }
-    headers.iter().for_each(|header| head.push_str(&format!("{header}\r\n")));
+    for header in headers.iter() {
+        head.push_str(&format!("{header}\r\n"));
+    }
     write!(stream, "{head}\r\n{body}").ok()?;
     let mut all = Vec::new();
     stream.read_to_end(&mut all).ok()?;

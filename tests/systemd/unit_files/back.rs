@@ -117,7 +117,9 @@ fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut Str
     // Only a worker can fail its first start.
     let fails = list.iter().any(|child| matches!(child.kind, Kind::Worker(_)));
     writeln!(out, "  {:?}", fails.then_some(spec.initial_start)).expect("text");
-    list.iter().for_each(|below| describe_child(plan, &format!("{path}/{}", below.id), below, out));
+    for below in list.iter() {
+        describe_child(plan, &format!("{path}/{}", below.id), below, out);
+    }
 }
 
 fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {

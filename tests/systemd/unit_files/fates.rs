@@ -263,7 +263,9 @@ fn load(bed: &mut Bed, units: &[(String, String)]) {
     let directory = bed.path().join("units");
     fs::remove_dir_all(&directory).ok();
     fs::create_dir(&directory).expect("made");
-    units.iter().for_each(|(name, text)| fs::write(directory.join(name), text).expect("written"));
+    for (name, text) in units.iter() {
+        fs::write(directory.join(name), text).expect("written");
+    }
     bed.sh(
         "cd /etc/systemd/system && for u in *.service; do systemctl kill -s KILL $u; systemctl stop $u; done; \
          rm -f /etc/systemd/system/*.service /run/second /run/repaired; cp /proof/units/* /etc/systemd/system/; \

@@ -120,7 +120,9 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     let last =
         subjects.iter().map(|s| (!s.failed).then(|| Incident::Stop(s.case.id.clone()))).collect();
     step(bed, &sides, &mut subjects, last);
-    sides.iter().for_each(|side| side.down(bed));
+    for side in sides.iter() {
+        side.down(bed);
+    }
     subjects.iter_mut().for_each(TreeUnderTest::compare_log_files);
     subjects.into_iter().map(|s| s.verdict).collect()
 }
@@ -166,7 +168,9 @@ fn step(
             _ => None,
         };
         let paths: Vec<String> = incidents.iter().filter_map(paths).collect();
-        sides.iter().for_each(|side| side.send(bed, wish, &paths));
+        for side in sides.iter() {
+            side.send(bed, wish, &paths);
+        }
     }
     let restless = wait_until_settled(bed, sides, subjects, &incidents);
     let looks = sides.each_ref().map(|side| side.snapshot(bed));

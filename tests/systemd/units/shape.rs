@@ -73,7 +73,9 @@ impl Shape {
         };
         self.nodes.push(node);
         if let Children::List(children) = &supervisor.children {
-            children.iter().for_each(|child| self.add(child, &path));
+            for child in children.iter() {
+                self.add(child, &path);
+            }
         }
     }
 

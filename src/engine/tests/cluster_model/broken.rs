@@ -67,11 +67,15 @@ impl Mutation {
             };
             match &mut event {
                 Event::Read { entries, .. } => {
-                    entries.iter_mut().for_each(|(key, _, value)| hurry(key, value));
+                    for (key, _, value) in entries.iter_mut() {
+                        hurry(key, value);
+                    }
                 }
                 Event::Changed { changes, .. } => {
                     for (key, value) in changes {
-                        value.iter_mut().for_each(|value| hurry(key, value));
+                        for value in value.iter_mut() {
+                            hurry(key, value);
+                        }
                     }
                 }
                 _ => {}

@@ -88,13 +88,17 @@ impl World {
             Some(Mutation::FromTheAnswer) => message.sent = self.clock(n),
             Some(Mutation::AnyPromiseCounts) => {
                 messages.clone_from(&self.questions);
-                messages.iter_mut().for_each(|question| question.is_promise = true);
+                for question in messages.iter_mut() {
+                    question.is_promise = true;
+                }
             }
             _ => {}
         }
         messages.push(message);
         if let Some(cluster) = &mut self.hosts[n].daemon {
-            messages.into_iter().for_each(|message| cluster.receive_failsafe(message));
+            for message in messages {
+                cluster.receive_failsafe(message);
+            }
             self.deliver(n, Event::Tick);
         }
     }

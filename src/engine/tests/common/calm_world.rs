@@ -321,6 +321,8 @@ impl CalmWorld {
         }
 
         self.outputs.extend(outputs);
-        started.into_iter().for_each(|generation| self.feed(Event::Started { generation }));
+        for generation in started {
+            self.feed(Event::Started { generation });
+        }
     }
 }

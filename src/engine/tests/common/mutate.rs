@@ -43,7 +43,9 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
         }
         2 if n > 0 => {
             let gone = list.remove(random.below(n)).id;
-            list.iter_mut().for_each(|child| child.after.retain(|id| *id != gone));
+            for child in list.iter_mut() {
+                child.after.retain(|id| *id != gone);
+            }
         }
         3 | 4 => {
             let Some(id) =
