@@ -88,6 +88,7 @@ pub(crate) struct Interruption {
 #[derive(Default)]
 pub(crate) struct WaitPreview {
     /// The running children that it would stop.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no dry run"))]
     pub stops: Vec<String>,
     /// The busy services of this host that it would wait for.
     pub awaited: Vec<String>,
