@@ -17,6 +17,7 @@ from pathlib import Path
 
 from acs_calls import (
     MANAGER_HANDLE,
+    TIMEOUT,
     CallFailed,
     Component,
     Object,
@@ -120,6 +121,17 @@ def cleanup_order(running: list[Component], known: list[Component]) -> list[Comp
     return [by_handle[handle] for handle in handles if handle in by_handle]
 
 
+def shared_components(running: list[Component], known: list[Component]) -> list[str]:
+    """Returns the components that have a client outside their container, which could request them again after a release.
+
+    Those that only other components hold are left out. If these stop too, the manager deactivates them at any moment.
+    """
+    insiders = {MANAGER_HANDLE, *(it.handle for it in running)}
+    components = {it.handle for it in known}
+    own = [it for it in known if it.handle in insiders]
+    return [it.name for it in own if not insiders.issuperset(it.clients) and not components.issuperset(it.clients)]
+
+
 def has_manager(restart_with: Collection[str]) -> bool:
     """The import renames the manager's child to `acs-manager` if a container is called `manager`."""
     return any(child_id.split("-")[-1] == "manager" for child_id in restart_with)
@@ -151,6 +163,8 @@ class Container:
         # These files exist once the tree has begun to stop the container, and once it is killed after its cleanup.
         self.stopping = self.directory / "stopping"
         self.cleaned_up = self.directory / "cleaned-up"
+        # This file lists the components that are released only after the exit.
+        self.shared = self.directory / "shared"
 
     @staticmethod
     def load(child_id: str) -> Container:
@@ -159,7 +173,7 @@ class Container:
     def forget_last_run(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
-        remove(releases_file(self.name))
+        remove(self.shared, releases_file(self.name))
 
     def save(self) -> None:
         self.forget_last_run()
@@ -282,23 +296,42 @@ class Container:
         would go on after the container was killed, and deliver the remaining messages to the next one on this port.
         """
         # The container is queried too, because a release would wait for an activation that has not returned.
-        for component in cleanup_order(running_components(self.object), known_components()):
+        running, known = running_components(self.object), known_components()
+        shared = shared_components(running, known)
+        if shared:
+            self.shared.write_text(json.dumps(shared))
+
+        for component in cleanup_order(running, known):
             if has_exited(pid):
                 return
+            # While the manager takes a component for active, no request makes it initialize that component again.
+            if component.name in shared:
+                self.deactivate(component)
+                continue
             try:
                 release_component(component.name, timeout=None)
             except Raised as error:
                 print(f"the manager cannot release {component.name}: {error}", file=sys.stderr)
 
+    def release_shared_components(self) -> None:
+        """After the logout, a release sends no message to this container, and no client can undo it."""
+        if self.shared.exists() and self.is_logged_in() is False:
+            for name in json.loads(self.shared.read_text()):
+                with suppress(CallFailed):
+                    release_component(name, timeout=TIMEOUT)
+
+    def deactivate(self, component: Component) -> None:
+        """Deactivates a component without the manager."""
+        try:
+            self.object.call("deactivate_component", component.handle, timeout=None)
+        except Raised as error:
+            print(f"the cleanup of {component.name} has failed: {error}", file=sys.stderr)
+
     def deactivate_components(self, pid: int) -> None:
-        """Deactivates the remaining components without the manager."""
         for component in cleanup_order(running_components(self.object), []):
             if has_exited(pid):
                 return
-            try:
-                self.object.call("deactivate_component", component.handle, timeout=None)
-            except Raised as error:
-                print(f"the cleanup of {component.name} has failed: {error}", file=sys.stderr)
+            self.deactivate(component)
 
     def ask_to_stop(self, pid: int) -> None:
         """Makes the container clean up and exit. `pid` is the container or a launcher that forwards signals to it."""

@@ -497,6 +497,7 @@ fn a_stop_leaves_nothing_behind_in_the_manager() {
 
     // These restarts outlast the manager's attempts to reach the old container.
     acs.choose("removed", "aragornContainer_supplier frodoContainer_supplier");
+    acs.choose("held", "aragornContainer_supplier frodoContainer_consumer");
     for name in ["aragornContainer", "frodoContainer"] {
         acs.bed.client_ok(&["restart", name]);
         assert_eq!(count(&format!("{name} initialize")), 2, "{name}");
@@ -562,6 +563,8 @@ fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
         events.contains("SIGSEGV")
             && events.lines().any(|line| line.contains("core dump") && line.contains(place))
     });
+    let log = acs.bed.client_ok(&["logs", path]);
+    assert!(log.contains(&format!("(pid {}) was killed by SIGSEGV", container.trim())), "{log}");
     acs.bed.stop();
 }
 
