@@ -299,7 +299,7 @@ class Container:
         running, known = running_components(self.object), known_components()
         shared = shared_components(running, known)
         if shared:
-            self.shared.write_text(json.dumps(shared))
+            self.shared.write_text("\n".join(shared))
 
         for component in cleanup_order(running, known):
             if has_exited(pid):
@@ -315,10 +315,16 @@ class Container:
 
     def release_shared_components(self) -> None:
         """After the logout, a release sends no message to this container, and no client can undo it."""
-        if self.shared.exists() and self.is_logged_in() is False:
-            for name in json.loads(self.shared.read_text()):
-                with suppress(CallFailed):
-                    release_component(name, timeout=TIMEOUT)
+        if not self.shared.exists() or self.is_logged_in() is not False:
+            return
+
+        # A hook that times out could keep a failover group on this host.
+        deadline = time.monotonic() + TIMEOUT
+        for name in self.shared.read_text().splitlines():
+            if time.monotonic() >= deadline:
+                return
+            with suppress(CallFailed):
+                release_component(name, timeout=TIMEOUT)
 
     def deactivate(self, component: Component) -> None:
         """Deactivates a component without the manager."""

@@ -458,7 +458,7 @@ fn the_launcher_of_a_cpp_container_leaves_no_process_behind() {
 }
 
 #[test]
-fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
+fn the_launcher_passes_signals_on_even_to_a_suspended_container() {
     let launcher = repository("supervisors/acs-scripts/acs-launch");
     let bed = Bed::up(&format!(
         "id = 't'\n[[child]]\nid = 'c'\nshutdown = '20s'\nready.log = 'running'\n\
@@ -475,6 +475,10 @@ fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
         assert_eq!(bed.row("t/c")["exit"], "exit 143");
         bed.client_ok(&["start", "c"]);
     }
+
+    // An operator sends this signal to get the container's core file.
+    bed.client_ok(&["signal", "c", "ABRT"]);
+    bed.wait("the container to abort", |bed| bed.client_ok(&["events", "t"]).contains("exit 134"));
     bed.stop();
 }
 
