@@ -229,7 +229,7 @@ fn check_runtime_support(
     settings: &DecodedTable,
     table: &DecodedTable,
     span: Span,
-    is_host_network: bool,
+    is_builtin_network: bool,
 ) {
     let at = |key: &str| table.span(key).unwrap_or(span);
     match table.keyword("engine").and_then(Engine::of) {
@@ -243,7 +243,7 @@ fn check_runtime_support(
             for key in NOT_FOR_OCI_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
                 refuse(at(key), &format!("{name} does not support `{key}`"), hint);
             }
-            if table.get("network").is_some() && !is_host_network {
+            if table.get("network").is_some() && !is_builtin_network {
                 refuse(
                     at("network"),
                     &format!("{name} cannot create networks"),
