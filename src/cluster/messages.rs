@@ -10,7 +10,7 @@ use woodward_engine::cluster::{Fact, Name};
 
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Event, Marks, OrNull};
+use crate::record::events::typed::{EventData, Marks, OrNull};
 use crate::record::format::span;
 
 /// Returns a clause that explains why a group is where it is.
@@ -139,51 +139,60 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
 /// lease is also logged once for each group that it killed.
 pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let (kind, text) = fact(event);
-    let line = |path: &str, event: Event<'_>, text: &str| {
+    let line = |path: &str, event: EventData<'_>, text: &str| {
         let marks = Marks { node: Some(node), ..Marks::default() };
         FactLine::new(at, incident, path, 0, event, text.to_owned()).with_part(marks)
     };
 
-    let (path, typed): (&str, Event<'_>) = match event {
+    let (path, typed): (&str, EventData<'_>) = match event {
         Fact::TermOver { term, groups, why } => {
             let killed =
                 format!("killed on this node because the lease ended (term {}): {why}", term.0);
-            let over = |why| Event::TermOver { term: Some(term.0), why };
+            let over = |why| EventData::TermOver { term: Some(term.0), why };
             let groups = groups.iter().map(|group| line(group, over(Some(why.as_str())), &killed));
             return std::iter::once(line("", over(None), &text)).chain(groups).collect();
         }
-        Fact::Joined { term } => ("", Event::ClusterJoined { term: Some(term.0) }),
-        Fact::StoreAway { left } => ("", Event::StoreAway { left: Some(*left) }),
-        Fact::StoreBack | Fact::NameTaken => ("", Event::Plain(EventKind::named(kind))),
-        Fact::Paused { lasts } => ("", Event::Maintenance { on: Some(true), lasts: Some(*lasts) }),
-        Fact::Maintenance { on } => ("", Event::Maintenance { on: Some(*on), lasts: None }),
+        Fact::Joined { term } => ("", EventData::ClusterJoined { term: Some(term.0) }),
+        Fact::StoreAway { left } => ("", EventData::StoreAway { left: Some(*left) }),
+        Fact::StoreBack | Fact::NameTaken => ("", EventData::Plain(EventKind::named(kind))),
+        Fact::Paused { lasts } => {
+            ("", EventData::Maintenance { on: Some(true), lasts: Some(*lasts) })
+        }
+        Fact::Maintenance { on } => ("", EventData::Maintenance { on: Some(*on), lasts: None }),
         Fact::StoreOlder { revision, seen } => {
-            ("", Event::StoreOlder { revision: Some(*revision), seen: Some(*seen) })
+            ("", EventData::StoreOlder { revision: Some(*revision), seen: Some(*seen) })
         }
         Fact::NodeDead { node, silent } => {
-            ("", Event::NodeDead { about: Some(node), silent: Some(*silent) })
+            ("", EventData::NodeDead { about: Some(node), silent: Some(*silent) })
         }
-        Fact::NodeBack { node } => ("", Event::NodeBack { about: Some(node) }),
+        Fact::NodeBack { node } => ("", EventData::NodeBack { about: Some(node) }),
         Fact::Fenced { node, result } => {
-            ("", Event::NodeFenced { about: Some(node), done: Some(result.is_ok()) })
+            ("", EventData::NodeFenced { about: Some(node), done: Some(result.is_ok()) })
         }
         Fact::Given { group, epoch, from, to, why } => {
             let (from, to) = (OrNull(from.as_deref()), OrNull(to.as_deref()));
-            (group, Event::GroupGiven { epoch: Some(epoch.0), from, to, why: Some(reason(why)) })
+            (
+                group,
+                EventData::GroupGiven { epoch: Some(epoch.0), from, to, why: Some(reason(why)) },
+            )
         }
-        Fact::Starting { group, epoch } => (group, Event::GroupStarting { epoch: Some(epoch.0) }),
-        Fact::Stopping { group, epoch } => (group, Event::GroupStopping { epoch: Some(epoch.0) }),
-        Fact::Stuck { group, epoch } => (group, Event::GroupStuck { epoch: Some(epoch.0) }),
+        Fact::Starting { group, epoch } => {
+            (group, EventData::GroupStarting { epoch: Some(epoch.0) })
+        }
+        Fact::Stopping { group, epoch } => {
+            (group, EventData::GroupStopping { epoch: Some(epoch.0) })
+        }
+        Fact::Stuck { group, epoch } => (group, EventData::GroupStuck { epoch: Some(epoch.0) }),
         Fact::Active { group, epoch, took } => {
-            (group, Event::GroupActive { epoch: Some(epoch.0), took: Some(*took) })
+            (group, EventData::GroupActive { epoch: Some(epoch.0), took: Some(*took) })
         }
         Fact::Down { group, epoch, took } => {
-            (group, Event::GroupDown { epoch: Some(epoch.0), took: Some(*took) })
+            (group, EventData::GroupDown { epoch: Some(epoch.0), took: Some(*took) })
         }
         Fact::Broken { group, .. } | Fact::NotMoved { group, .. } => {
-            (group, Event::Plain(EventKind::named(kind)))
+            (group, EventData::Plain(EventKind::named(kind)))
         }
-        Fact::FailbackWaits { group, to, .. } => (group, Event::FailbackWaits { to: Some(to) }),
+        Fact::FailbackWaits { group, to, .. } => (group, EventData::FailbackWaits { to: Some(to) }),
     };
 
     vec![line(path, typed, &text)]

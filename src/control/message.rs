@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::view::Row;
 use crate::runtime::apply::{Forecast, Waits};
 use crate::util::report::{Code, Failure};
@@ -212,7 +212,7 @@ impl Step {
             0,
             "",
             0,
-            Event::EventsSkipped { dropped: Some(count) },
+            EventData::EventsSkipped { dropped: Some(count) },
             text,
         ))
     }

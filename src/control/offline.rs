@@ -22,7 +22,7 @@ use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
-use crate::record::events::typed::{CauseAndIntent, Event};
+use crate::record::events::typed::{CauseAndIntent, EventData};
 use crate::record::events::{history, history_tail};
 use crate::record::format;
 use crate::record::state::last_rows::{LastRow, LastRows};
@@ -839,30 +839,32 @@ impl RowBuilder {
         let row = &mut self.row;
 
         match fact.event() {
-            Event::Starting { .. } => return Some((State::Starting, None)),
-            Event::Plain(EventKind::Ready) => return Some((State::Up, None)),
-            Event::Plain(EventKind::Done | EventKind::Declined) => {
+            EventData::Starting { .. } => return Some((State::Starting, None)),
+            EventData::Plain(EventKind::Ready) => return Some((State::Up, None)),
+            EventData::Plain(EventKind::Done | EventKind::Declined) => {
                 return Some((State::Done, None));
             }
-            Event::Ended { .. }
-            | Event::StartFailed { .. }
-            | Event::Plain(EventKind::StoppedByHand) => {
+            EventData::Ended { .. }
+            | EventData::StartFailed { .. }
+            | EventData::Plain(EventKind::StoppedByHand) => {
                 return Some((State::Stopped, None));
             }
-            Event::Asked { .. } | Event::Stopping { .. } => return Some((State::Stopping, None)),
-            Event::Backoff { until, .. } => return Some((State::Backoff, until)),
-            Event::Parked { until } => return Some((State::Parked, until)),
-            Event::DependencyDown { .. } if row.state == State::Stopped => {
+            EventData::Asked { .. } | EventData::Stopping { .. } => {
+                return Some((State::Stopping, None));
+            }
+            EventData::Backoff { until, .. } => return Some((State::Backoff, until)),
+            EventData::Parked { until } => return Some((State::Parked, until)),
+            EventData::DependencyDown { .. } if row.state == State::Stopped => {
                 return Some((State::Waiting, None));
             }
 
-            Event::Started { pid, .. } => row.pid = pid,
-            Event::Held { until } => {
+            EventData::Started { pid, .. } => row.pid = pid,
+            EventData::Held { until } => {
                 let who = fact.operator().unwrap_or_default();
                 row.held =
                     Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });
             }
-            Event::Plain(EventKind::Released) => row.held = None,
+            EventData::Plain(EventKind::Released) => row.held = None,
             _ => {}
         }
 
@@ -998,7 +1000,8 @@ mod tests {
 
     #[test]
     fn a_tree_that_went_down_with_its_host_gets_a_minute_to_start() {
-        let started = Event::DaemonStarted { follows: false, planned: false, boot: Some("one") };
+        let started =
+            EventData::DaemonStarted { follows: false, planned: false, boot: Some("one") };
         let last = replay(vec![
             FactLine::new(1, 0, "", 0, started, String::new()),
             FactLine::note(2, 1, "t", 1, "starting", String::new()),

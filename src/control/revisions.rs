@@ -22,7 +22,7 @@ use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Event, Notice};
+use crate::record::events::typed::{EventData, Notice};
 use crate::record::format::is_within;
 use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::apply::{Forecast, Operation, Refused, Waits, What};
@@ -458,7 +458,7 @@ impl<H: DaemonApi> Relay<H> {
         let is_private = fact.marks().apply_first || fact.part::<Notice<'_>>().notice;
         if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
             self.is_paused = self.rolls_back
-                && matches!(fact.event(), Event::Revision { state: Some(Stage::Failed), .. });
+                && matches!(fact.event(), EventData::Revision { state: Some(Stage::Failed), .. });
             self.cut.note(fact);
             self.send(&Step::Fact(fact.clone())).await;
         }

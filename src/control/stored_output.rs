@@ -10,7 +10,7 @@ use super::offline::LastKnown;
 use super::places::Host;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 use crate::record::output::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
@@ -127,7 +127,7 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
 /// Returns the log file of a `started` event, and the format of its timestamps.
 fn log_of(start: &FactLine) -> Option<(&str, &str)> {
     match start.event() {
-        Event::Started { log_file: Some(Cow::Borrowed(file)), log_stamp, .. } => {
+        EventData::Started { log_file: Some(Cow::Borrowed(file)), log_stamp, .. } => {
             Some((file, log_stamp.unwrap_or_default()))
         }
         _ => None,

@@ -301,7 +301,7 @@ pub(super) fn warn(text: impl fmt::Display) {
 fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     let events = control.handle.record().facts(&control.root);
     let recorded = events.iter().rev().find_map(|event| match event.event() {
-        typed::Event::TreeEnded { failure, .. } => Some(failure),
+        typed::EventData::TreeEnded { failure, .. } => Some(failure),
         _ => None,
     });
 

@@ -70,7 +70,7 @@ use events::event_store::EventStore;
 use events::fact::FactLine;
 use events::kinds::EventKind;
 use events::recent::RecentEvents;
-use events::typed::{Event, Marks};
+use events::typed::{EventData, Marks};
 #[cfg(feature = "full")]
 pub(crate) use files::permissions::create_log_file;
 use output::backpressure::{Backpressure, Deliveries};
@@ -313,7 +313,7 @@ impl Record {
         );
         let boot = clock::boot();
         let planned = recent::take_upgrade_marker(&inner.places.run) && follows;
-        let started = Event::DaemonStarted { follows, planned, boot: boot.as_deref() };
+        let started = EventData::DaemonStarted { follows, planned, boot: boot.as_deref() };
         inner.record_event(FactLine::new(clock::wall(), 0, "", 0, started, text));
         inner.flush_events();
 

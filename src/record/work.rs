@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::events::fact::FactLine;
 use super::events::kinds::EventKind;
-use super::events::typed::Event;
+use super::events::typed::EventData;
 use super::state::ChildState;
 use super::view::State;
 use crate::plan::ChildPath;
@@ -94,7 +94,7 @@ pub(crate) fn is_about_cut_work(event: &FactLine) -> bool {
     match event.event_kind() {
         EventKind::WorkCut | EventKind::BusyExpired => true,
         EventKind::Killed => event.marks().cut_off,
-        EventKind::JobFailed => matches!(event.event(), Event::JobFailed { cut: true, .. }),
+        EventKind::JobFailed => matches!(event.event(), EventData::JobFailed { cut: true, .. }),
         _ => false,
     }
 }

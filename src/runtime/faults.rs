@@ -432,8 +432,11 @@ impl Faults {
 
     fn record_injection(&self, fault: &Fault, generation: u64, text: String) -> Done {
         let (seed, n) = fault.origin;
-        let event =
-            typed::Event::Chaos { fault: Some(fault.kind.name()), seed: Some(seed), n: Some(n) };
+        let event = typed::EventData::Chaos {
+            fault: Some(fault.kind.name()),
+            seed: Some(seed),
+            n: Some(n),
+        };
         self.0.record.fact(FactLine::new(
             clock::wall(),
             0,

@@ -14,7 +14,7 @@ use crate::record::analysis::condition::{
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::{Event, External, RevisionCause, RevisionState};
+use crate::record::events::typed::{EventData, External, RevisionCause, RevisionState};
 use crate::record::format::{is_within, range_within};
 use crate::record::state::STEADY_AFTER;
 
@@ -154,7 +154,7 @@ impl EventReader {
             }
             // Work that was cut on another host is a problem of that host.
             (EventKind::OutOfMemory | EventKind::BusyExpired, _)
-                if event.event() != (Event::BusyExpired { elsewhere: true }) =>
+                if event.event() != (EventData::BusyExpired { elsewhere: true }) =>
             {
                 let kind = if kind == EventKind::OutOfMemory {
                     ProblemKind::OutOfMemory
@@ -181,7 +181,7 @@ impl EventReader {
             EventKind::JobMissed
                 if matches!(
                     event.event(),
-                    Event::JobMissed { planned: false, dependency: None, .. }
+                    EventData::JobMissed { planned: false, dependency: None, .. }
                 ) =>
             {
                 let cause = format!("It {}.", event.text);
@@ -189,7 +189,7 @@ impl EventReader {
                 tracker.note_event(now, fault.into());
             }
             EventKind::JobFailed
-                if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) =>
+                if matches!(event.event(), EventData::JobFailed { stays_down: true, .. }) =>
             {
                 self.cut_runs.push(lost_run(path, &event.text, "when its supervisor runs again"));
             }
@@ -246,7 +246,7 @@ impl EventReader {
                 self.deployed.insert(path.clone());
             }
             EventKind::Applied => match event.event() {
-                Event::Applied {
+                EventData::Applied {
                     revision: Some(number),
                     cause: Some(RevisionCause::Apply),
                     ..
@@ -270,7 +270,7 @@ impl EventReader {
             EventKind::Revision
                 if matches!(
                     event.event(),
-                    Event::Revision { state: Some(RevisionState::Live), .. }
+                    EventData::Revision { state: Some(RevisionState::Live), .. }
                 ) =>
             {
                 self.deploys.remove(path);
@@ -498,16 +498,17 @@ mod tests {
 
     #[test]
     fn only_a_fault_that_began_with_the_new_revision_is_blamed_on_the_deploy() {
-        let applied = || Event::Applied {
+        let applied = || EventData::Applied {
             revision: Some(2),
             cause: Some(RevisionCause::Apply),
             pending: false,
         };
-        let changed = || Event::RestartedByApply { changed: None };
-        let start = || Event::Starting { supervisor: false };
-        let crash = || Event::Ended { end: End { exit: Some(Exit::Code(1)), ..End::default() } };
+        let changed = || EventData::RestartedByApply { changed: None };
+        let start = || EventData::Starting { supervisor: false };
+        let crash =
+            || EventData::Ended { end: End { exit: Some(Exit::Code(1)), ..End::default() } };
 
-        let pause = || Event::Plain(EventKind::Released);
+        let pause = || EventData::Plain(EventKind::Released);
 
         for (events, is_blamed) in [
             (vec![changed(), start(), crash()], true),

@@ -26,7 +26,7 @@ use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::record::analysis::problems::{ProblemList, Severity, Silence};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Event, ProblemEntry};
+use crate::record::events::typed::{EventData, ProblemEntry};
 use crate::record::format::{is_within, span};
 use crate::record::state::{Cause, Moment};
 use crate::runtime::Handle;
@@ -333,7 +333,7 @@ impl Task {
         let expired = self.state.silences.expire(now, wall);
         for silence in &expired {
             self.record(note(
-                Event::Plain(EventKind::SilenceEnded),
+                EventData::Plain(EventKind::SilenceEnded),
                 &silence.path,
                 "the silence has expired".to_owned(),
             ));
@@ -350,7 +350,7 @@ impl Task {
         let settled = self.state.silences.follow(&self.state.tracker);
         for silence in &settled {
             let text = "the silence has ended with the problem that it acknowledged".to_owned();
-            self.record(note(Event::Plain(EventKind::SilenceEnded), &silence.path, text));
+            self.record(note(EventData::Plain(EventKind::SilenceEnded), &silence.path, text));
         }
 
         let is_stale = !self.recorded.is_empty() && now >= self.state.now + SAVE_EVERY;
@@ -396,7 +396,7 @@ impl Task {
         match problem.resolution() {
             None => {
                 let text = format!("problem opened: {}", entry.summary);
-                note(Event::ProblemOpened { entry: recorded }, &entry.path, text)
+                note(EventData::ProblemOpened { entry: recorded }, &entry.path, text)
             }
             Some((at, _)) => {
                 let text = format!(
@@ -404,7 +404,7 @@ impl Task {
                     span(Duration::from_millis(at.saturating_sub(problem.since)))
                 );
                 note(
-                    Event::ProblemClosed { entry: recorded, until: Some(self.wall(at)) },
+                    EventData::ProblemClosed { entry: recorded, until: Some(self.wall(at)) },
                     &entry.path,
                     text,
                 )
@@ -439,7 +439,9 @@ impl Task {
             let since = clock::wall();
             let until = since + lasts.as_millis() as u64;
             let text = format!("alerts silenced for {} by {who}", span(lasts));
-            self.record(note(Event::Silenced { until: Some(until) }, &path, text).wanted_by(who));
+            self.record(
+                note(EventData::Silenced { until: Some(until) }, &path, text).wanted_by(who),
+            );
 
             let silence = Silence {
                 path,
@@ -455,7 +457,8 @@ impl Task {
             for silence in &ended {
                 let text = format!("the silence was ended by {who}");
                 self.record(
-                    note(Event::Plain(EventKind::SilenceEnded), &silence.path, text).wanted_by(who),
+                    note(EventData::Plain(EventKind::SilenceEnded), &silence.path, text)
+                        .wanted_by(who),
                 );
             }
             ended
@@ -554,6 +557,6 @@ impl Task {
     }
 }
 
-fn note(event: Event<'_>, path: &str, text: String) -> FactLine {
+fn note(event: EventData<'_>, path: &str, text: String) -> FactLine {
     FactLine::new(clock::wall(), 0, path, 0, event, text)
 }

@@ -12,7 +12,7 @@ use crate::control::processes::{self, CommandError, Info, description};
 use crate::control::target::{self, Target};
 use crate::import::supervisord::direct::Group;
 use crate::plan::supervisord::with_program_names;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::runtime::supervisord::programs::Listing;
 use crate::util::report::Code;
 
@@ -155,7 +155,7 @@ impl Local {
             self.client.stream_all(batch.iter().map(request).collect(), |line| {
                 match serde_json::from_str(line) {
                     Ok(Step::Fact(fact)) => {
-                        if let Event::StartFailed { program, .. } = fact.event() {
+                        if let EventData::StartFailed { program, .. } = fact.event() {
                             program_errors.insert(fact.path.clone(), program);
                         }
                     }

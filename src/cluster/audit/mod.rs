@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Event, OrNull};
+use crate::record::events::typed::{EventData, OrNull};
 use crate::util::sort::{CollectMap, StableSort};
 
 /// The event log of one node.
@@ -163,7 +163,8 @@ impl Auditor<'_> {
         let mut owners = BTreeSet::new();
         for fact in self.records.iter().flat_map(|record| &record.facts) {
             if fact.path == self.group
-                && let Event::GroupGiven { from: OrNull(from), to: OrNull(to), .. } = fact.event()
+                && let EventData::GroupGiven { from: OrNull(from), to: OrNull(to), .. } =
+                    fact.event()
             {
                 owners.extend([from, to].into_iter().flatten());
             }
@@ -304,7 +305,7 @@ impl Auditor<'_> {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
             let epoch = fact.epoch().unwrap_or_default();
-            matches!(fact.event(), Event::GroupGiven { from: OrNull(Some(from)), .. } if from == a.node)
+            matches!(fact.event(), EventData::GroupGiven { from: OrNull(Some(from)), .. } if from == a.node)
                 && fact.path == self.group
                 && epoch > a.epoch
                 && epoch <= b.epoch
@@ -316,7 +317,7 @@ impl Auditor<'_> {
     fn describe_silence(&self, a: &EpochRun, b: &EpochRun) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
         let silent = facts.iter().rev().find_map(|fact| match fact.event() {
-            Event::NodeDead { about, silent } if about == Some(&a.node) => silent,
+            EventData::NodeDead { about, silent } if about == Some(&a.node) => silent,
             _ => None,
         });
         silent.map_or(String::new(), |ms| {

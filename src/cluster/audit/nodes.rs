@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet};
 use super::NodeLog;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::util::sort::StableSort;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of
@@ -123,8 +123,8 @@ impl SegmentTracker {
 
 fn epoch_or_term(fact: &FactLine) -> Option<u64> {
     match fact.event() {
-        Event::GroupStarting { epoch } | Event::GroupDown { epoch, .. } => epoch,
-        Event::ClusterJoined { term } => term,
+        EventData::GroupStarting { epoch } | EventData::GroupDown { epoch, .. } => epoch,
+        EventData::ClusterJoined { term } => term,
         _ => None,
     }
 }
@@ -146,7 +146,7 @@ fn is_unique(fact: &FactLine) -> bool {
     fact.epoch().is_some()
         || matches!(
             fact.event(),
-            Event::ClusterJoined { term: Some(_) } | Event::TermOver { term: Some(_), .. }
+            EventData::ClusterJoined { term: Some(_) } | EventData::TermOver { term: Some(_), .. }
         )
 }
 

@@ -10,7 +10,7 @@ use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::{last_owner, release_obstacle};
 use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::runtime::recovery::applied::Source;
 use crate::util::secrets::hide_value;
 
@@ -60,7 +60,7 @@ impl ReleaseChange {
             0,
             group,
             0,
-            Event::ReleaseChanged { from: Some(from), to: Some(to) },
+            EventData::ReleaseChanged { from: Some(from), to: Some(to) },
             text,
         )
     }

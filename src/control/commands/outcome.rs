@@ -18,7 +18,7 @@ use crate::os::clock;
 use crate::os::process::started_containers::{StartedContainer, stop_hint};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{End, Event, Marks};
+use crate::record::events::typed::{End, EventData, Marks};
 use crate::record::format::is_within;
 use crate::record::work::is_about_cut_work;
 use crate::runtime::embedding::dynamic::AddedChild;
@@ -389,23 +389,23 @@ impl SeenEvents {
         }
 
         match fact.event() {
-            Event::Starting { .. } if self.instance.is_none() && fact.path.contains('#') => {
+            EventData::Starting { .. } if self.instance.is_none() && fact.path.contains('#') => {
                 self.instance = Some(fact.path.clone());
             }
             // A service that exits right after it was ready is parked without a `start_failed`
             // event.
-            Event::Parked { .. } if self.exited.contains(&fact.generation) => {
+            EventData::Parked { .. } if self.exited.contains(&fact.generation) => {
                 self.failed = Some((fact.path.clone(), fact.generation));
             }
-            Event::Ended { end: End { exit: Some(Exit::Code(_) | Exit::Signal(_)), .. } } => {
+            EventData::Ended { end: End { exit: Some(Exit::Code(_) | Exit::Signal(_)), .. } } => {
                 self.exited.insert(fact.generation);
             }
-            Event::JobFailed { .. } => {
+            EventData::JobFailed { .. } => {
                 self.failed =
                     self.exited.iter().max().map(|generation| (fact.path.clone(), *generation));
                 self.has_failed_job = true;
             }
-            Event::StartFailed { .. } => {
+            EventData::StartFailed { .. } => {
                 self.failed = Some((fact.path.clone(), fact.generation));
                 self.failure = Some((fact.path.clone(), fact.outcome().to_owned()));
             }

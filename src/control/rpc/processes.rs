@@ -15,7 +15,7 @@ use crate::control::commands::start_or_stop;
 use crate::control::message::Step;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
 use crate::os::clock;
-use crate::record::events::typed::{Event, ProgramError};
+use crate::record::events::typed::{EventData, ProgramError};
 use crate::record::view::State;
 use crate::runtime::supervisord::programs::Listing;
 use crate::runtime::{ServiceAction, ServiceActionError};
@@ -82,8 +82,8 @@ async fn outcome(mut lines: Receiver<Bytes>, waits: bool) -> Result<(), CommandE
     while let Some(line) = lines.recv().await {
         match serde_json::from_slice(&line) {
             Ok(Step::Fact(fact)) => match fact.event() {
-                Event::StartFailed { program, .. } => program_error = program,
-                Event::Started { .. } | Event::Asked { .. } if !waits => return Ok(()),
+                EventData::StartFailed { program, .. } => program_error = program,
+                EventData::Started { .. } | EventData::Asked { .. } if !waits => return Ok(()),
                 _ => {}
             },
             Ok(Step::Outcome { problem: None, .. }) => return Ok(()),

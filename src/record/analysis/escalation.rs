@@ -11,7 +11,7 @@ use super::problems::{OpenProblem, ProblemList};
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::{is_within, leaf, parent, span};
 use crate::record::state::ChildState;
 use crate::util::values::pluralize;
@@ -122,7 +122,7 @@ fn levels(
         let events = events(child);
         let mut last_run = events.iter().rev().take_while(|it| !it.has_kind(EventKind::Starting));
         match last_run.find(|it| it.has_kind(EventKind::LimitExceeded)).map(FactLine::event) {
-            Some(Event::LimitExceeded { own_limit: Some(true), .. }) => {
+            Some(EventData::LimitExceeded { own_limit: Some(true), .. }) => {
                 levels.extend([used_up(child), gave_up])
             }
             Some(_) => levels.push(used_up(supervisor)),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::{Event, TreeOutcome};
+use crate::record::events::typed::{EventData, TreeOutcome};
 use crate::record::format::parent;
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl InitLog {
             // The end of the container's command arrives as a request too, and has been reported.
             EventKind::TreeEnded => !matches!(
                 event.event(),
-                Event::TreeEnded { how: Some(TreeOutcome::Stopped), cause: None, .. }
+                EventData::TreeEnded { how: Some(TreeOutcome::Stopped), cause: None, .. }
             ),
             EventKind::Adopted
             | EventKind::Started

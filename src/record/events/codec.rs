@@ -13,7 +13,7 @@ use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::{
-    CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause,
+    CauseAndIntent, End, EventData, LastLines, Marks, ProgramError, Restart, RevisionCause,
     RevisionState, StartFailure, TreeOutcome,
 };
 use crate::record::analysis::condition::ProblemKind;
@@ -30,7 +30,7 @@ impl FactLine {
         incident: u64,
         path: &str,
         generation: u64,
-        event: Event<'_>,
+        event: EventData<'_>,
         text: String,
     ) -> FactLine {
         let mut fields = Map::new();
@@ -40,8 +40,8 @@ impl FactLine {
     }
 
     /// Decodes the event, whichever release has recorded it.
-    pub(crate) fn event(&self) -> Event<'_> {
-        let mut event = Event::decode(self);
+    pub(crate) fn event(&self) -> EventData<'_> {
+        let mut event = EventData::decode(self);
         compat::complete(&mut event, self);
         event
     }
@@ -88,13 +88,19 @@ impl FactLine {
         let cause = failure.give_up_text();
         let failure = Some(failure.clone());
 
-        Event::TreeEnded { how: None, exit: None, cause: cause.as_deref(), failure, hint: None }
-            .encode(&mut self.fields);
+        EventData::TreeEnded {
+            how: None,
+            exit: None,
+            cause: cause.as_deref(),
+            failure,
+            hint: None,
+        }
+        .encode(&mut self.fields);
     }
 
     /// Records the standing that the event gives its child, unless the event says the same already.
     pub(crate) fn add_standing(&mut self, CauseAndIntent { cause, wanted }: CauseAndIntent) {
-        if cause.is_none() || wanted.is_some() || cause != stated_cause(&Event::decode(self)) {
+        if cause.is_none() || wanted.is_some() || cause != stated_cause(&EventData::decode(self)) {
             OrNull(cause).write(&mut self.fields, STATE_CAUSE);
             wanted.write(&mut self.fields, WANTED);
         }
@@ -117,12 +123,12 @@ impl FactLine {
         let event = self.event();
         let cause = stated_cause(&event).or_else(|| compat::cause(&event, self));
         match event {
-            Event::DependencyDown { .. } if self.keeps_own_cause() => None,
+            EventData::DependencyDown { .. } if self.keeps_own_cause() => None,
             _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
             // A requested exit keeps the cause of its request, and ends that of an earlier
             // incident.
-            Event::Ended { .. } if self.incident != previous => Some(CauseAndIntent::default()),
-            Event::Plain(EventKind::StoppedByHand) => {
+            EventData::Ended { .. } if self.incident != previous => Some(CauseAndIntent::default()),
+            EventData::Plain(EventKind::StoppedByHand) => {
                 let cause = Cause::Stopped { operator: self.operator(), saved: false };
                 Some(CauseAndIntent { cause: Some(cause), wanted: Some(Wanted::Down) })
             }
@@ -136,15 +142,15 @@ const STATE_CAUSE: &str = "state_cause";
 const WANTED: &str = "wanted";
 
 /// Returns the cause that follows from the event's own data, as it does for an ordinary crash.
-pub(super) fn stated_cause(event: &Event<'_>) -> Option<Cause> {
+pub(super) fn stated_cause(event: &EventData<'_>) -> Option<Cause> {
     match *event {
-        Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => None,
-        Event::Ended { end: End { exit, asked: false, error: None, .. } } => {
+        EventData::Ended { end: End { reason: Some(Reason::NotReady), .. } } => None,
+        EventData::Ended { end: End { exit, asked: false, error: None, .. } } => {
             exit.filter(|exit| matches!(exit, Exit::Code(_) | Exit::Signal(_))).map(Cause::of_exit)
         }
-        Event::Plain(EventKind::BackgroundKilled) => Some(Cause::Daemonized),
-        Event::DraggedAlong { with } => Some(Cause::RestartedWith { path: with.to_owned() }),
-        Event::DependencyDown { dependency } => {
+        EventData::Plain(EventKind::BackgroundKilled) => Some(Cause::Daemonized),
+        EventData::DraggedAlong { with } => Some(Cause::RestartedWith { path: with.to_owned() }),
+        EventData::DependencyDown { dependency } => {
             Some(Cause::DependencyDown { path: dependency.to_owned() })
         }
         _ => None,
@@ -161,32 +167,32 @@ pub(crate) trait Field<'a>: Sized {
 /// A group of fields that events of several kinds can have.
 pub(crate) trait Part<'a>: Field<'a> {}
 
-/// Generates [`Event`], its encoder and its decoder. Each variant has the name of its kind.
+/// Generates [`EventData`], its encoder and its decoder. Each variant has the name of its kind.
 macro_rules! events {
     ($($(#[$doc:meta])* $variant:ident { $($field:ident: $type:ty),* })*) => {
         /// What has happened, with its data.
         #[derive(Clone, Debug, PartialEq)]
-        pub(crate) enum Event<'a> {
+        pub(crate) enum EventData<'a> {
             $($(#[$doc])* $variant { $($field: $type),* },)*
             /// An event of a kind that has no data of its own.
             Plain(EventKind),
         }
 
-        impl<'a> Event<'a> {
+        impl<'a> EventData<'a> {
             pub(super) fn encode(self, fields: &mut Fields) -> EventKind {
                 match self {
-                    $(Event::$variant { $($field),* } => {
+                    $(EventData::$variant { $($field),* } => {
                         $(Field::write($field, fields, stringify!($field));)*
                         EventKind::$variant
                     })*
-                    Event::Plain(kind) => kind,
+                    EventData::Plain(kind) => kind,
                 }
             }
 
-            pub(super) fn decode(line: &'a FactLine) -> Event<'a> {
+            pub(super) fn decode(line: &'a FactLine) -> EventData<'a> {
                 match line.event_kind() {
-                    $(EventKind::$variant => Event::$variant { $($field: Field::read(line, stringify!($field))),* },)*
-                    kind => Event::Plain(kind),
+                    $(EventKind::$variant => EventData::$variant { $($field: Field::read(line, stringify!($field))),* },)*
+                    kind => EventData::Plain(kind),
                 }
             }
         }
@@ -462,17 +468,17 @@ impl Part<'_> for LastLines {}
 mod tests {
     use super::*;
 
-    fn line(event: Event<'_>) -> FactLine {
+    fn line(event: EventData<'_>) -> FactLine {
         FactLine::new(0, 1, "t/a", 1, event, String::new())
     }
 
-    fn ended(exit: Exit, reason: Reason) -> Event<'static> {
-        Event::Ended { end: End { exit: Some(exit), reason: Some(reason), ..End::default() } }
+    fn ended(exit: Exit, reason: Reason) -> EventData<'static> {
+        EventData::Ended { end: End { exit: Some(exit), reason: Some(reason), ..End::default() } }
     }
 
     #[test]
     fn an_event_has_its_released_fields_and_is_decoded_as_it_was() {
-        let restart = |reason, period| Event::Restart {
+        let restart = |reason, period| EventData::Restart {
             restart: Restart {
                 reason,
                 strategy: Some(Strategy::OneForOne),
@@ -489,8 +495,8 @@ mod tests {
         };
 
         for (event, kind, fields) in [
-            (Event::Plain(EventKind::Ready), "ready", json!({})),
-            (Event::Starting { supervisor: false }, "starting", json!({})),
+            (EventData::Plain(EventKind::Ready), "ready", json!({})),
+            (EventData::Starting { supervisor: false }, "starting", json!({})),
             (
                 ended(Exit::Signal(9), Reason::Crash),
                 "ended",
@@ -515,7 +521,7 @@ mod tests {
             (restart(RestartReason::External, 60), "restart", restart_fields(0, 60, true)),
             (restart(RestartReason::AfterLongRun, 0), "restart", restart_fields(0, 0, true)),
             (
-                Event::Applied {
+                EventData::Applied {
                     revision: Some(2),
                     cause: Some(RevisionCause::Undo),
                     pending: false,
@@ -524,7 +530,7 @@ mod tests {
                 json!({ "revision": 2, "cause": "undo" }),
             ),
             (
-                Event::GroupGiven {
+                EventData::GroupGiven {
                     epoch: Some(3),
                     from: OrNull(None),
                     to: OrNull(Some("b")),
@@ -543,8 +549,8 @@ mod tests {
 
     #[test]
     fn a_field_of_another_type_counts_as_absent() {
-        let line = line(Event::Plain(EventKind::Stopping)).with("reason", 7);
-        assert_eq!(line.event(), Event::Stopping { reason: None });
+        let line = line(EventData::Plain(EventKind::Stopping)).with("reason", 7);
+        assert_eq!(line.event(), EventData::Stopping { reason: None });
     }
 
     #[test]

@@ -18,7 +18,7 @@ use woodward_engine::{
 };
 
 use super::kinds::{EventKind, FactKind};
-use super::typed::{End, Event, Marks, ProgramError, Restart, StartFailure, TreeOutcome};
+use super::typed::{End, EventData, Marks, ProgramError, Restart, StartFailure, TreeOutcome};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 #[doc(hidden)]
@@ -127,7 +127,7 @@ impl FactLine {
     pub(crate) fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
         let text =
             format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
-        FactLine::new(at, incident.0, path, 0, Event::DependencyDown { dependency }, text)
+        FactLine::new(at, incident.0, path, 0, EventData::DependencyDown { dependency }, text)
     }
 
     /// Creates an event that does not come from the engine, such as a failed hook, killed leftover
@@ -182,7 +182,7 @@ impl FactLine {
         let kill = Some(Exit::Signal(libc::SIGKILL));
 
         match self.event() {
-            Event::Ended { end } => {
+            EventData::Ended { end } => {
                 let is_explained = end.asked
                     || end.by_operator
                     || end.out_of_memory
@@ -190,7 +190,7 @@ impl FactLine {
                     || matches!(end.reason, Some(Reason::NotReady | Reason::Sick));
                 end.exit == kill && !is_explained
             }
-            Event::StartFailed { exit, error: None, out_of_memory: false, .. } => exit == kill,
+            EventData::StartFailed { exit, error: None, out_of_memory: false, .. } => exit == kill,
             _ => false,
         }
     }
@@ -400,51 +400,54 @@ impl<'a> FactWriter<'a> {
         format::parent(self.path).unwrap_or(self.path)
     }
 
-    fn describe(&self) -> (Event<'a>, String) {
-        let plain = |kind, text: &str| (Event::Plain(kind), text.to_owned());
+    fn describe(&self) -> (EventData<'a>, String) {
+        let plain = |kind, text: &str| (EventData::Plain(kind), text.to_owned());
 
         match self.fact.what {
             What::Starting => (
-                Event::Starting { supervisor: self.extras.worker.is_none() },
+                EventData::Starting { supervisor: self.extras.worker.is_none() },
                 "starting".to_owned(),
             ),
             What::Adopted => {
                 plain(EventKind::Adopted, "already running, taken over by the new daemon")
             }
             What::Started => self.started(),
-            What::Ready => (Event::Plain(EventKind::Ready), self.ready()),
+            What::Ready => (EventData::Plain(EventKind::Ready), self.ready()),
             What::Declined => plain(EventKind::Declined, "declined to start"),
             What::Done => plain(EventKind::Done, "done"),
             What::StartFailed { why } => self.start_failed(why),
             What::Ended { exit, reason, asked } => self.ended(exit, reason, asked),
             What::Sick => {
                 let why = self.extras.error.map(|why| format!(": {why}")).unwrap_or_default();
-                (Event::Sick { error: self.extras.error }, format!("its health check failed{why}"))
+                (
+                    EventData::Sick { error: self.extras.error },
+                    format!("its health check failed{why}"),
+                )
             }
             What::Restart { strategy, others, count, intensity, period, own_limit } => {
                 let reason = RestartReason::from_numbers(count, period, own_limit);
                 let restart =
                     Restart { reason, strategy: Some(strategy), others, intensity, period };
                 (
-                    Event::Restart { restart },
+                    EventData::Restart { restart },
                     restart_clause(restart, self.requester(), &count_siblings(restart)),
                 )
             }
             What::DraggedAlong { .. } => (
-                Event::DraggedAlong { with: self.with },
+                EventData::DraggedAlong { with: self.with },
                 format!("restarts together with {}", leaf(self.with)),
             ),
             What::ByApply { what } => self.by_apply(what),
             What::Backoff { until, n } => {
                 let (until, left) = self.until(Some(until));
                 let text = format!("backing off, restart in {}", left.unwrap_or_default());
-                (Event::Backoff { until, n: Some(n) }, text)
+                (EventData::Backoff { until, n: Some(n) }, text)
             }
             What::Asked { within } => self.stop_requested(within),
             What::Killed => plain(EventKind::Killed, self.killed()),
             What::Stuck => plain(EventKind::Stuck, "killed, but has not exited"),
             What::ReportChildTerminated { reason } => (
-                Event::ReportChildTerminated { reason: Some(reason) },
+                EventData::ReportChildTerminated { reason: Some(reason) },
                 format!("report: child_terminated, {reason}"),
             ),
             What::ReportStartError => plain(EventKind::ReportStartError, "report: start_error"),
@@ -452,10 +455,10 @@ impl<'a> FactWriter<'a> {
                 let instances =
                     count.map(|count| format!(", {count} instances")).unwrap_or_default();
                 let text = format!("report: shutdown_error, {reason}{instances}");
-                (Event::ReportShutdownError { reason: Some(reason), count }, text)
+                (EventData::ReportShutdownError { reason: Some(reason), count }, text)
             }
             What::LimitExceeded { then, own_limit } => (
-                Event::LimitExceeded { then: Some(then), own_limit: Some(own_limit) },
+                EventData::LimitExceeded { then: Some(then), own_limit: Some(own_limit) },
                 self.limit_exceeded(then, own_limit),
             ),
             What::AutoShutdown => {
@@ -463,7 +466,7 @@ impl<'a> FactWriter<'a> {
                     "a child marked `significant` exited, so supervisor {} shuts down",
                     leaf(self.supervisor())
                 );
-                (Event::Plain(EventKind::AutoShutdown), text)
+                (EventData::Plain(EventKind::AutoShutdown), text)
             }
             What::Parked { until } => {
                 let (until, left) = self.until(until);
@@ -471,52 +474,54 @@ impl<'a> FactWriter<'a> {
                     Some(left) => format!("parked, next retry in {left}"),
                     None => "parked until started manually".to_owned(),
                 };
-                (Event::Parked { until }, text)
+                (EventData::Parked { until }, text)
             }
             What::Held { until } => {
                 let (until, left) = self.until(until);
                 let left = left.map(|left| format!(" for {left}")).unwrap_or_default();
-                (Event::Held { until }, format!("held{left}{}", self.by()))
+                (EventData::Held { until }, format!("held{left}{}", self.by()))
             }
-            What::Released => (Event::Plain(EventKind::Released), format!("released{}", self.by())),
+            What::Released => {
+                (EventData::Plain(EventKind::Released), format!("released{}", self.by()))
+            }
             What::StoppedByHand => {
-                (Event::Plain(EventKind::StoppedByHand), format!("stopped{}", self.by()))
+                (EventData::Plain(EventKind::StoppedByHand), format!("stopped{}", self.by()))
             }
             What::StartedByHand => {
-                (Event::Plain(EventKind::StartedByHand), format!("started{}", self.by()))
+                (EventData::Plain(EventKind::StartedByHand), format!("started{}", self.by()))
             }
             What::Stopping { reason } => {
-                (Event::Stopping { reason: Some(reason) }, format!("stopping: {reason}"))
+                (EventData::Stopping { reason: Some(reason) }, format!("stopping: {reason}"))
             }
             What::TreeEnded { how } => tree_ended(how),
         }
     }
 
     /// Describes the effect of an apply, such as `restarted by apply: command changed`.
-    fn by_apply(&self, what: ByApply) -> (Event<'a>, String) {
+    fn by_apply(&self, what: ByApply) -> (EventData<'a>, String) {
         let keys = self.extras.changed;
         let changed = (!keys.is_empty()).then(|| keys.iter().map(String::as_str).collect());
 
         match what {
             ByApply::Started => (
-                Event::StartedByApply { changed },
+                EventData::StartedByApply { changed },
                 "started by apply: new in the tree file".to_owned(),
             ),
             ByApply::Stopped => (
-                Event::StoppedByApply { changed },
+                EventData::StoppedByApply { changed },
                 "stopped by apply: no longer in the tree".to_owned(),
             ),
             ByApply::Restarted if keys.is_empty() => {
-                (Event::RestartedByApply { changed }, "restarted by apply".to_owned())
+                (EventData::RestartedByApply { changed }, "restarted by apply".to_owned())
             }
             ByApply::Restarted => (
-                Event::RestartedByApply { changed },
+                EventData::RestartedByApply { changed },
                 format!("restarted by apply: {} changed", keys.join(", ")),
             ),
         }
     }
 
-    fn started(&self) -> (Event<'a>, String) {
+    fn started(&self) -> (EventData<'a>, String) {
         let backoff = self.extras.backoff.filter(|time| !time.is_zero());
         let mut text = "started".to_owned();
         if let Some(pid) = self.extras.pid {
@@ -526,7 +531,7 @@ impl<'a> FactWriter<'a> {
             text.push_str(&format!("; backoff was {}", span(backoff)));
         }
 
-        let event = Event::Started {
+        let event = EventData::Started {
             pid: self.extras.pid,
             backoff_ms: backoff.map(millis),
             log_file: self.extras.log.map(|(file, _)| file.to_string_lossy()),
@@ -550,7 +555,7 @@ impl<'a> FactWriter<'a> {
         }
     }
 
-    fn start_failed(&self, why: FailedStart) -> (Event<'a>, String) {
+    fn start_failed(&self, why: FailedStart) -> (EventData<'a>, String) {
         let error = self.extras.error;
         let (why, exit, text) = match why {
             FailedStart::Error => {
@@ -572,12 +577,12 @@ impl<'a> FactWriter<'a> {
 
         let Extras { is_out_of_memory: out_of_memory, program, .. } = *self.extras;
         (
-            Event::StartFailed { why: Some(why), exit, error, out_of_memory, program },
+            EventData::StartFailed { why: Some(why), exit, error, out_of_memory, program },
             format!("{START_FAILED}{text}"),
         )
     }
 
-    fn ended(&self, exit: Exit, reason: Reason, asked: bool) -> (Event<'a>, String) {
+    fn ended(&self, exit: Exit, reason: Reason, asked: bool) -> (EventData<'a>, String) {
         let is_explained = matches!(reason, Reason::NotReady | Reason::Sick);
         let error = if is_explained { None } else { self.extras.error };
         let is_unexplained = !is_explained && error.is_none() && !asked;
@@ -605,10 +610,10 @@ impl<'a> FactWriter<'a> {
             by_operator,
             out_of_memory,
         };
-        (Event::Ended { end }, text)
+        (EventData::Ended { end }, text)
     }
 
-    fn stop_requested(&self, within: Option<Duration>) -> (Event<'a>, String) {
+    fn stop_requested(&self, within: Option<Duration>) -> (EventData<'a>, String) {
         let time = within.map_or_else(|| "none".to_owned(), span);
         let within_ms = within.map(millis);
         let Some(worker) =
@@ -618,7 +623,7 @@ impl<'a> FactWriter<'a> {
                 Some(_) => format!("asked to stop: timeout {time}"),
                 None => "asked to stop".to_owned(),
             };
-            return (Event::Asked { within_ms, signal: None }, text);
+            return (EventData::Asked { within_ms, signal: None }, text);
         };
 
         let signal = format::signal(worker.stop.signal);
@@ -635,7 +640,7 @@ impl<'a> FactWriter<'a> {
             }
             None => format!("asked to stop: {signal}, timeout {time}"),
         };
-        (Event::Asked { within_ms, signal: Some(Cow::Owned(signal)) }, text)
+        (EventData::Asked { within_ms, signal: Some(Cow::Owned(signal)) }, text)
     }
 
     fn killed(&self) -> &'static str {
@@ -668,7 +673,7 @@ impl<'a> FactWriter<'a> {
     }
 }
 
-fn tree_ended(how: TreeEnd) -> (Event<'static>, String) {
+fn tree_ended(how: TreeEnd) -> (EventData<'static>, String) {
     let (outcome, text) = match how {
         TreeEnd::Stopped => (TreeOutcome::Stopped, "stopped on request".to_owned()),
         TreeEnd::Essential(exit) => {
@@ -690,7 +695,7 @@ fn tree_ended(how: TreeEnd) -> (Event<'static>, String) {
 
     let exit = if let TreeEnd::Essential(exit) = how { Some(exit) } else { None };
     let event =
-        Event::TreeEnded { how: Some(outcome), exit, cause: None, failure: None, hint: None };
+        EventData::TreeEnded { how: Some(outcome), exit, cause: None, failure: None, hint: None };
     (event, format!("{TREE_ENDED}{text}"))
 }
 

@@ -10,7 +10,7 @@ use woodward_engine::{ByApply, Exit, Reason, RestartReason};
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::typed::{End, Event, External, StartFailure, TreeOutcome};
+use super::typed::{End, EventData, External, StartFailure, TreeOutcome};
 use crate::record::analysis::condition::ProblemKind;
 use crate::record::{Who, format};
 
@@ -242,55 +242,59 @@ impl FactLine {
         let time = |at: Option<u64>| at.map_or(self.at, |at| at.min(self.at));
 
         match self.event() {
-            Event::DaemonStarted { follows, .. } => Meaning::DaemonStart { follows },
-            Event::Starting { .. } => Meaning::Starting,
+            EventData::DaemonStarted { follows, .. } => Meaning::DaemonStart { follows },
+            EventData::Starting { .. } => Meaning::Starting,
 
-            Event::Ended { end } => match end.failure() {
+            EventData::Ended { end } => match end.failure() {
                 Some(failure) => Meaning::Failure(failure),
                 None if end.asked => Meaning::Stopped,
                 None => Meaning::NormalExit,
             },
-            Event::Sick { .. } => Meaning::Failure(Failure::Unhealthy),
-            Event::StartFailed { why: Some(StartFailure::Child), .. } => Meaning::ChildNotStarted,
-            Event::StartFailed { out_of_memory: true, .. } => {
+            EventData::Sick { .. } => Meaning::Failure(Failure::Unhealthy),
+            EventData::StartFailed { why: Some(StartFailure::Child), .. } => {
+                Meaning::ChildNotStarted
+            }
+            EventData::StartFailed { out_of_memory: true, .. } => {
                 Meaning::Failure(Failure::OutOfMemory)
             }
-            Event::StartFailed { .. } => Meaning::Failure(Failure::Start),
-            Event::JobSkipped { .. } | Event::HealthFailing { .. } => Meaning::Impaired,
-            Event::HealthRestored { .. } => Meaning::Restored,
+            EventData::StartFailed { .. } => Meaning::Failure(Failure::Start),
+            EventData::JobSkipped { .. } | EventData::HealthFailing { .. } => Meaning::Impaired,
+            EventData::HealthRestored { .. } => Meaning::Restored,
 
-            Event::Asked { signal, .. } => Meaning::StopRequest { has_signal: signal.is_some() },
-            Event::Restart { restart } if restart.reason == RestartReason::Requested => {
+            EventData::Asked { signal, .. } => {
+                Meaning::StopRequest { has_signal: signal.is_some() }
+            }
+            EventData::Restart { restart } if restart.reason == RestartReason::Requested => {
                 Meaning::Command(Command::Restart)
             }
-            Event::Restart { .. } => Meaning::Restart,
-            Event::Backoff { .. } => Meaning::Backoff,
-            Event::LimitExceeded { .. } | Event::Parked { .. } => Meaning::GaveUp,
-            Event::DraggedAlong { .. } => Meaning::WithSibling,
-            Event::DependencyDown { dependency } => Meaning::Blame { dependency },
-            Event::CoreDump { .. } => Meaning::Complication,
+            EventData::Restart { .. } => Meaning::Restart,
+            EventData::Backoff { .. } => Meaning::Backoff,
+            EventData::LimitExceeded { .. } | EventData::Parked { .. } => Meaning::GaveUp,
+            EventData::DraggedAlong { .. } => Meaning::WithSibling,
+            EventData::DependencyDown { dependency } => Meaning::Blame { dependency },
+            EventData::CoreDump { .. } => Meaning::Complication,
 
-            Event::Held { .. } => Meaning::Command(Command::Hold),
-            Event::Silenced { .. } => Meaning::Command(Command::Silence),
+            EventData::Held { .. } => Meaning::Command(Command::Hold),
+            EventData::Silenced { .. } => Meaning::Command(Command::Silence),
 
-            Event::Applied { .. } => Meaning::Applied,
-            Event::StartedByApply { .. } => Meaning::Changed(ByApply::Started),
-            Event::StoppedByApply { .. } => Meaning::Changed(ByApply::Stopped),
-            Event::RestartedByApply { .. } => Meaning::Changed(ByApply::Restarted),
-            Event::TreeEnded { how, exit, cause, .. } => {
+            EventData::Applied { .. } => Meaning::Applied,
+            EventData::StartedByApply { .. } => Meaning::Changed(ByApply::Started),
+            EventData::StoppedByApply { .. } => Meaning::Changed(ByApply::Stopped),
+            EventData::RestartedByApply { .. } => Meaning::Changed(ByApply::Restarted),
+            EventData::TreeEnded { how, exit, cause, .. } => {
                 let is_orderly = matches!(how, Some(TreeOutcome::Stopped | TreeOutcome::Shutdown))
                     || matches!(exit, Some(Exit::Code(0) | Exit::Reason(Reason::Normal)));
                 Meaning::TreeEnd { is_failure: !is_orderly || cause.is_some() }
             }
 
-            Event::ProblemOpened { entry } => Meaning::ProblemOpened(Opened::new(
+            EventData::ProblemOpened { entry } => Meaning::ProblemOpened(Opened::new(
                 &entry.problem.unwrap_or(ProblemKind::Other(String::new())),
                 entry.root.unwrap_or(&self.path),
                 entry.cause.unwrap_or(&self.text),
                 time(entry.since),
             )),
-            Event::ProblemClosed { until, .. } => Meaning::ProblemClosed { until: time(until) },
-            Event::Plain(kind) => meaning_of_kind(kind),
+            EventData::ProblemClosed { until, .. } => Meaning::ProblemClosed { until: time(until) },
+            EventData::Plain(kind) => meaning_of_kind(kind),
             _ => Meaning::Other,
         }
     }
@@ -315,26 +319,26 @@ impl FactLine {
 
     /// Returns the data of an `ended` event.
     pub(crate) fn exit(&self) -> Option<End<'_>> {
-        if let Event::Ended { end } = self.event() { Some(end) } else { None }
+        if let EventData::Ended { end } = self.event() { Some(end) } else { None }
     }
 
     /// Returns the status of an exit, also of one before the child was ready.
     pub(crate) fn exit_status(&self) -> Option<Exit> {
         match self.event() {
-            Event::Ended { end } => end.exit,
-            Event::StartFailed { exit, .. } => exit,
+            EventData::Ended { end } => end.exit,
+            EventData::StartFailed { exit, .. } => exit,
             _ => None,
         }
     }
 
     /// Returns the PID of a `started` event.
     pub(crate) fn started_pid(&self) -> Option<i32> {
-        if let Event::Started { pid, .. } = self.event() { pid } else { None }
+        if let EventData::Started { pid, .. } = self.event() { pid } else { None }
     }
 
     /// Returns whether the event is the start of a supervisor.
     pub(crate) fn starts_supervisor(&self) -> bool {
-        self.event() == Event::Starting { supervisor: true }
+        self.event() == EventData::Starting { supervisor: true }
     }
 
     /// Returns whether the event is the start of the first daemon of a run.
@@ -345,7 +349,7 @@ impl FactLine {
 
     /// Returns the boot ID of a `daemon_started` event.
     pub(crate) fn boot(&self) -> Option<&str> {
-        if let Event::DaemonStarted { boot, .. } = self.event() { boot } else { None }
+        if let EventData::DaemonStarted { boot, .. } = self.event() { boot } else { None }
     }
 
     /// Returns the operator who made the request.
@@ -356,18 +360,18 @@ impl FactLine {
 
     /// Returns why a tree has given up, if its `tree_ended` event says so.
     pub(crate) fn give_up_text(&self) -> Option<&str> {
-        if let Event::TreeEnded { cause, .. } = self.event() { cause } else { None }
+        if let EventData::TreeEnded { cause, .. } = self.event() { cause } else { None }
     }
 
     /// Returns the epoch of the failover group that the event is about.
     pub(crate) fn epoch(&self) -> Option<u64> {
         match self.event() {
-            Event::GroupGiven { epoch, .. }
-            | Event::GroupStarting { epoch }
-            | Event::GroupStopping { epoch }
-            | Event::GroupStuck { epoch }
-            | Event::GroupActive { epoch, .. }
-            | Event::GroupDown { epoch, .. } => epoch,
+            EventData::GroupGiven { epoch, .. }
+            | EventData::GroupStarting { epoch }
+            | EventData::GroupStopping { epoch }
+            | EventData::GroupStuck { epoch }
+            | EventData::GroupActive { epoch, .. }
+            | EventData::GroupDown { epoch, .. } => epoch,
             _ => None,
         }
     }
@@ -401,7 +405,7 @@ impl FactLine {
     pub(crate) fn is_injected_kill(&self) -> bool {
         matches!(
             self.event(),
-            Event::Chaos {
+            EventData::Chaos {
                 fault: Some("kill" | "kill-one" | "kill-all" | "slow-start" | "exec-failure"),
                 ..
             }
@@ -410,8 +414,11 @@ impl FactLine {
 
     /// Returns the paths that are down because of a problem, given its `problem_opened` event.
     pub(crate) fn affected_paths(&self) -> impl Iterator<Item = &str> {
-        let paths =
-            if let Event::ProblemOpened { entry } = self.event() { entry.affected } else { None };
+        let paths = if let EventData::ProblemOpened { entry } = self.event() {
+            entry.affected
+        } else {
+            None
+        };
         paths.into_iter().flatten()
     }
 }

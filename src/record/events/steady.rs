@@ -5,20 +5,20 @@
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::typed::Event;
+use super::typed::EventData;
 
 /// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {
     let time = crate::record::format::about(std::time::Duration::from_millis(by.unsigned_abs()));
     let direction = if by < 0 { "back" } else { "forward" };
     let text = format!("the clock of this host was set {direction} by {time}");
-    FactLine::new(at, 0, "", 0, Event::ClockSet { by_ms: Some(by) }, text)
+    FactLine::new(at, 0, "", 0, EventData::ClockSet { by_ms: Some(by) }, text)
 }
 
 /// Returns by how many milliseconds a `clock_set` event has moved the clock, and 0 for any other
 /// event.
 pub(in crate::record) fn clock_jump(fact: &FactLine) -> i64 {
-    if let Event::ClockSet { by_ms: Some(by) } = fact.event() { by } else { 0 }
+    if let EventData::ClockSet { by_ms: Some(by) } = fact.event() { by } else { 0 }
 }
 
 /// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are

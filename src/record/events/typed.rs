@@ -1,7 +1,7 @@
 //! The typed form of an event, which is the only one that logic reads and writes.
 //!
 //! [`FactLine`] is released and stored, and has its kind as a string and its data as JSON.
-//! [`FactLine::new`] encodes an [`Event`], and [`FactLine::event`] decodes the event of any
+//! [`FactLine::new`] encodes an [`EventData`], and [`FactLine::event`] decodes the event of any
 //! release. Both follow from the declarations here, in which each field has the name of its JSON
 //! field, so names never change. A field is optional if a release may have left it out. Decoding
 //! borrows its strings from the line.

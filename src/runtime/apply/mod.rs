@@ -91,7 +91,7 @@ pub(super) fn applied_event(
     };
     let number = revision.map(|it| format!("; revision {}", it.number)).unwrap_or_default();
     let by = if who.by.is_empty() { String::new() } else { format!("; by {who}") };
-    let event = typed::Event::Applied {
+    let event = typed::EventData::Applied {
         revision: revision.map(|it| it.number),
         cause: revision.map(|it| it.configuration.cause),
         pending: false,

@@ -173,7 +173,7 @@ impl Progress {
 /// Returns an event for the client of a change.
 pub(crate) fn notice(tree: &str, text: String) -> FactLine {
     let notice = Notice { notice: true, ..Notice::default() };
-    let event = typed::Event::Revision { revision: None, state: None, digest: None, notice };
+    let event = typed::EventData::Revision { revision: None, state: None, digest: None, notice };
 
     FactLine::new(clock::wall(), 0, tree, 0, event, text)
 }

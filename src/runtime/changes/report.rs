@@ -5,7 +5,7 @@ use super::machine::{Cause, Change, ChangeFault, Machine, Part, Revision, Role, 
 use super::store::digest_of;
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{Event, Marks, Notice};
+use crate::record::events::typed::{EventData, Marks, Notice};
 use crate::runtime::apply::Refused;
 use crate::util::report::{Code, Failure};
 
@@ -129,7 +129,7 @@ fn failure(tree: &str, fault: &ChangeFault) -> Failure {
 
 fn event(tree: &str, revision: &Revision, text: String) -> FactLine {
     let digest = digest_of(&revision.configuration.identity);
-    let event = Event::Revision {
+    let event = EventData::Revision {
         revision: Some(revision.number),
         state: Some(revision.stage),
         digest: Some(digest),

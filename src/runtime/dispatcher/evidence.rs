@@ -12,7 +12,7 @@ use super::reporting::secrets;
 use crate::os::clock;
 use crate::os::process::core_dump;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::span;
 use crate::util::secrets::collection::hide_output;
 use crate::util::secrets::hide;
@@ -64,7 +64,7 @@ impl Dispatcher {
                 incident,
                 &path,
                 generation.0,
-                Event::Evidence { output },
+                EventData::Evidence { output },
                 text,
             )
         };
@@ -110,7 +110,7 @@ impl Dispatcher {
                     let Some(found) = core_dump::locate(pid, signal, directory).await else {
                         return;
                     };
-                    let event = Event::CoreDump {
+                    let event = EventData::CoreDump {
                         file: found.file.as_ref().map(|file| file.to_string_lossy()),
                     };
                     record.fact(FactLine::new(

@@ -202,7 +202,7 @@ impl Dispatcher {
         }
 
         for generation in resumed {
-            let event = typed::Event::Plain(EventKind::Resumed);
+            let event = typed::EventData::Plain(EventKind::Resumed);
             self.record_health_change(generation, event, "its health check has changed".to_owned());
         }
         for generation in unchecked {
@@ -328,7 +328,7 @@ impl Dispatcher {
 
     /// Records that a service that keeps running has become unhealthy or healthy, and saves that
     /// for the next daemon.
-    fn record_health_change(&mut self, generation: Gen, event: typed::Event<'_>, text: String) {
+    fn record_health_change(&mut self, generation: Gen, event: typed::EventData<'_>, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
         let now = clock::now();
         let has_always_passed = live
@@ -338,10 +338,10 @@ impl Dispatcher {
 
         let mut marks = typed::Marks::default();
         match (live.run, &event) {
-            (Some(run), typed::Event::HealthFailing { .. }) => {
+            (Some(run), typed::EventData::HealthFailing { .. }) => {
                 marks.down_ms = run.idle_for(now).map(|time| time.as_millis() as u64);
             }
-            (Some(run), typed::Event::HealthRestored { .. }) if has_always_passed => {
+            (Some(run), typed::EventData::HealthRestored { .. }) if has_always_passed => {
                 marks.up_ms = Some(now.since(run.ready).as_millis() as u64);
             }
             _ => {}
@@ -361,7 +361,7 @@ impl Dispatcher {
         if earlier.is_none() {
             self.record_health_change(
                 generation,
-                typed::Event::HealthFailing { check: true },
+                typed::EventData::HealthFailing { check: true },
                 text,
             );
         }
@@ -387,7 +387,7 @@ impl Dispatcher {
         if self.annotations.pass_check(&live.worker.child.path, uptime) && !is_reported {
             self.record_health_change(
                 generation,
-                typed::Event::HealthRestored { check: true },
+                typed::EventData::HealthRestored { check: true },
                 TEXT.to_owned(),
             );
         }
@@ -400,7 +400,7 @@ impl Dispatcher {
         if details.and_then(|details| details.notified.reported_failure.take()).is_some() {
             self.record_health_change(
                 generation,
-                typed::Event::HealthRestored { check: true },
+                typed::EventData::HealthRestored { check: true },
                 text.to_owned(),
             );
         }

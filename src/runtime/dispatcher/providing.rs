@@ -262,7 +262,7 @@ impl Dispatcher {
             span(time),
             list_hosts(&hosts)
         );
-        let event = typed::Event::DependentsStopping { hosts: names(&hosts) };
+        let event = typed::EventData::DependentsStopping { hosts: names(&hosts) };
         self.record.fact(FactLine::new(
             clock::wall(),
             incident,
@@ -290,7 +290,7 @@ impl Dispatcher {
         if !silent.is_empty() {
             let text =
                 format!("does not wait for busy services on {}: no answer", list_hosts(&silent));
-            let event = typed::Event::DependentsSkipped { silent: names(&silent), late: None };
+            let event = typed::EventData::DependentsSkipped { silent: names(&silent), late: None };
             let event = FactLine::new(clock::wall(), 0, path, provided.generation.0, event, text);
             self.report_silent_hosts(&provided.order.intents(), event);
         }
@@ -312,12 +312,12 @@ impl Dispatcher {
         let late = names(&late);
         let (event, text) = if missing.is_empty() {
             (
-                typed::Event::DependentsStopped { silent, late },
+                typed::EventData::DependentsStopped { silent, late },
                 "its dependents on other hosts have stopped".to_owned(),
             )
         } else {
             (
-                typed::Event::DependentsSkipped { silent, late },
+                typed::EventData::DependentsSkipped { silent, late },
                 format!("stops before some of its dependents: {}", missing.join("; ")),
             )
         };

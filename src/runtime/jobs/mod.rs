@@ -567,23 +567,23 @@ impl Job {
                     seconds(now).abs_diff(*due),
                 ));
                 (
-                    typed::Event::JobDue { due: at },
+                    typed::EventData::JobDue { due: at },
                     format!("starting {}, {late} late", runs(*due, *due)),
                 )
             }
             Decision::Run(due) => {
-                (typed::Event::JobDue { due: at }, format!("starting {}", runs(*due, *due)))
+                (typed::EventData::JobDue { due: at }, format!("starting {}", runs(*due, *due)))
             }
             Decision::Replace(due) => (
-                typed::Event::JobReplaced { due: at },
+                typed::EventData::JobReplaced { due: at },
                 format!("stopping the previous run for {}", runs(*due, *due)),
             ),
             Decision::Skipped { first, last } => (
-                typed::Event::JobSkipped { due: at },
+                typed::EventData::JobSkipped { due: at },
                 format!("skipped {}: the previous run was still going", runs(*first, *last)),
             ),
             Decision::Missed { first, last, why } => (
-                typed::Event::JobMissed {
+                typed::EventData::JobMissed {
                     due: at,
                     planned: self.is_blocked_on_purpose,
                     dependency: self.blocked_by.as_deref(),

@@ -6,7 +6,7 @@ use woodward_engine::{Engine, Exit, PathId, Reason, What};
 use super::{Job, Jobs};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::parent;
 use crate::record::state::{Cause, LastRun};
 use crate::runtime::probes::health::HealthMonitor;
@@ -66,7 +66,7 @@ impl LostRun {
     }
 
     pub(super) fn describe(&self, path: &str, now: u64) -> FactLine {
-        let event = Event::JobFailed { cut: true, stays_down: self.can_move };
+        let event = EventData::JobFailed { cut: true, stays_down: self.can_move };
         FactLine::new(now, 0, path, 0, event, format!("the run failed: {}", LostRun::cause()))
     }
 }
@@ -128,7 +128,10 @@ impl Jobs {
         let mut cut = None;
         let result = match what {
             What::StoppedByHand => {
-                return Some(event(Event::Plain(EventKind::JobSuspended), suspension(&line.path)));
+                return Some(event(
+                    EventData::Plain(EventKind::JobSuspended),
+                    suspension(&line.path),
+                ));
             }
             What::Starting | What::Declined => {
                 // The next poll saves whether a run is under way.
@@ -166,7 +169,7 @@ impl Jobs {
             LastRun::Succeeded => job.saved.last_success = Some(line.at),
             LastRun::Failed { cause } => {
                 let stays_down = cut.as_ref().is_some_and(|cut| cut.stays_down);
-                let failed = Event::JobFailed { cut: cut.is_some(), stays_down };
+                let failed = EventData::JobFailed { cut: cut.is_some(), stays_down };
                 failure = Some(event(failed, format!("the run failed: {cause}")));
             }
             LastRun::Stopped => {}

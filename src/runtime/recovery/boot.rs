@@ -15,7 +15,7 @@ use super::applied::{Applied, StartCommand};
 use crate::os::clock;
 use crate::plan::{Plan, sockets, together};
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{Event, TreeOutcome};
+use crate::record::events::typed::{EventData, TreeOutcome};
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Kind, Row, blank};
@@ -235,13 +235,13 @@ impl Handle {
         // the ends come after all starts.
         self.inbox.request_turn();
         self.wait_for_new_view(0).await;
-        let event = |tree: &InvalidTree, event: Event<'_>, text| {
+        let event = |tree: &InvalidTree, event: EventData<'_>, text| {
             FactLine::new(clock::wall(), 0, &tree.id, 0, event, text)
         };
         for tree in &applied.invalid {
             self.record.fact(event(
                 tree,
-                Event::Starting { supervisor: false },
+                EventData::Starting { supervisor: false },
                 "starting".to_owned(),
             ));
         }
@@ -257,7 +257,7 @@ impl Handle {
 
             let cause = tree.cause();
             let text = cause.to_string();
-            let end = Event::TreeEnded {
+            let end = EventData::TreeEnded {
                 how: Some(TreeOutcome::GaveUp),
                 exit: None,
                 cause: Some(&text),

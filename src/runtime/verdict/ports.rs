@@ -16,7 +16,7 @@ use crate::os::clock;
 use crate::plan::{Address, ChildPath, WorkerPlan};
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{Event, Notice};
+use crate::record::events::typed::{EventData, Notice};
 use crate::record::format::printable;
 use crate::record::view::State;
 use crate::runtime::Handle;
@@ -114,7 +114,7 @@ impl TakenPort {
             Self::HINT
         );
         let notice = Notice { notice: true, port_taken: true, ..Notice::default() };
-        let event = Event::Revision { revision: None, state: None, digest: None, notice };
+        let event = EventData::Revision { revision: None, state: None, digest: None, notice };
         FactLine::new(clock::wall(), 0, &self.service.path, self.service.generation, event, text)
     }
 }

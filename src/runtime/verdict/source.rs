@@ -8,7 +8,7 @@ use woodward_engine::trial::MIN_UPTIME;
 use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::runtime::Handle;
@@ -133,7 +133,7 @@ impl Announcer {
         }
 
         self.announced.clone_from(&known);
-        let event = Event::Awaiting { awaited: known.as_deref() };
+        let event = EventData::Awaiting { awaited: known.as_deref() };
         Some(FactLine::new(clock::wall(), 0, path, 0, event, format!("waiting for {awaited}")))
     }
 }

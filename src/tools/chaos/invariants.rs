@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use crate::os::Members;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 use crate::record::view::{Row, State};
 
@@ -87,7 +87,7 @@ impl InvariantChecker {
         let path = &fact.path;
         let generation = fact.generation;
         match fact.event() {
-            Event::Started { pid: Some(_), .. } => {
+            EventData::Started { pid: Some(_), .. } => {
                 if let Some(before) = self.running.insert(path.clone(), generation)
                     && before != generation
                 {
@@ -96,13 +96,13 @@ impl InvariantChecker {
                     ));
                 }
             }
-            Event::Plain(EventKind::Adopted) if self.running.contains_key(path) => {
+            EventData::Plain(EventKind::Adopted) if self.running.contains_key(path) => {
                 self.running.insert(path.clone(), generation);
             }
-            Event::Ended { .. } | Event::StartFailed { .. } => {
+            EventData::Ended { .. } | EventData::StartFailed { .. } => {
                 self.running.retain(|other, running| other != path || *running != generation);
             }
-            Event::Plain(EventKind::StartedByHand | EventKind::Released) => {
+            EventData::Plain(EventKind::StartedByHand | EventKind::Released) => {
                 self.down.retain(|down| !is_within(down, path))
             }
             _ => {}

@@ -21,7 +21,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::history_tail;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{self, Meaning};
-use crate::record::events::typed::{Event, StartFailure};
+use crate::record::events::typed::{EventData, StartFailure};
 use crate::record::format::{from_rfc3339, parent, printable};
 use crate::record::view::{Row, State};
 use crate::record::{LAST_LINES, Line};
@@ -150,7 +150,7 @@ impl Diagnosis {
 
             let is_late = matches!(
                 failure.event(),
-                Event::StartFailed { why: Some(StartFailure::TooLate), .. }
+                EventData::StartFailed { why: Some(StartFailure::TooLate), .. }
             ) || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
             let advice = match self.taken_port(path, &[]) {
                 Some(port) => Some(format!("{port}\nhint: {PORT_HINT}")),

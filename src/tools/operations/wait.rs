@@ -15,7 +15,7 @@ use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::state::ChildState;
 use crate::record::view::State;
@@ -108,7 +108,7 @@ impl WaitMonitor {
     /// Takes note of a line of the response, in which the daemon may report what it is waiting for.
     pub(crate) fn note(&self, step: &Step) {
         if let Step::Fact(fact) = step
-            && let Event::Awaiting { awaited } = fact.event()
+            && let EventData::Awaiting { awaited } = fact.event()
             && let Some(Subject::Paths(_, _, reported)) = &mut *self.subject.locked()
         {
             *reported = awaited.map(str::to_owned);

@@ -9,7 +9,7 @@ use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Event, External};
+use crate::record::events::typed::{EventData, External};
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
 use crate::record::view::{Row, State};
@@ -451,7 +451,7 @@ impl Progress {
 /// Returns whether an event that is not a step of a start or a stop is printed.
 fn is_worth_a_line(fact: &FactLine) -> bool {
     match fact.event_kind() {
-        EventKind::Applied => matches!(fact.event(), Event::Applied { pending: true, .. }),
+        EventKind::Applied => matches!(fact.event(), EventData::Applied { pending: true, .. }),
         EventKind::HookFailed
         | EventKind::Killed
         | EventKind::Stuck

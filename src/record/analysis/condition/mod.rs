@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, compat};
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
@@ -242,7 +242,8 @@ pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
 
 /// Like [`tree_failure_cause`], with a typed cause.
 pub(crate) fn tree_failure(end: &FactLine) -> Option<Cause> {
-    let recorded = if let Event::TreeEnded { failure, .. } = end.event() { failure } else { None };
+    let recorded =
+        if let EventData::TreeEnded { failure, .. } = end.event() { failure } else { None };
 
     recorded.or_else(|| Some(compat::gave_up(&end.path, tree_failure_cause(end)?)))
 }

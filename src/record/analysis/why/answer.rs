@@ -6,7 +6,7 @@ use super::{Chain, Present, list_names, was_killed};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::{self, clock, from_rfc3339, is_within, parent};
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Held, State};
@@ -202,7 +202,7 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
         .iter()
         .rfind(|fact| fact.has_kind(EventKind::CoreDump) && fact.path == cause.path);
     let core = match core.map(|fact| fact.event()) {
-        Some(Event::CoreDump { file: Some(file) }) => format!("; core dumped to {file}"),
+        Some(EventData::CoreDump { file: Some(file) }) => format!("; core dumped to {file}"),
         _ => String::new(),
     };
     format!("{path} {happened}{because}{background}{core}")
@@ -357,7 +357,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     if let Some(elsewhere) = crate::record::events::external::explain(cause, &chain.events) {
         return Some(format!("because {elsewhere}"));
     }
-    if let Some(Event::TermOver { why, .. }) = chain.lease.map(FactLine::event) {
+    if let Some(EventData::TermOver { why, .. }) = chain.lease.map(FactLine::event) {
         let why = why.map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("because this node lost its lease{why}"));
     }

@@ -30,7 +30,7 @@ use crate::record::analysis::condition::Conditions;
 use crate::record::events::fact::{FactLine, count_siblings, restart_clause};
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
-use crate::record::events::typed::{Event, Restart, TreeOutcome};
+use crate::record::events::typed::{EventData, Restart, TreeOutcome};
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::state::{self, ChildState, Moment, RootCause, compat};
 use crate::record::view::Row;
@@ -164,7 +164,7 @@ fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> 
         .rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
 
     match last.event() {
-        Event::TreeEnded {
+        EventData::TreeEnded {
             failure: Some(state::Cause::InvalidConfiguration { detail }),
             hint,
             ..
@@ -328,19 +328,19 @@ impl<'a> Chain<'a> {
                 _ => fact.path.clone(),
             },
             text: match fact.event() {
-                Event::Restart { restart } => restart_clause(
+                EventData::Restart { restart } => restart_clause(
                     restart,
                     fact.operator().as_ref(),
                     &self.describe_siblings(at, restart),
                 ),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
-                Event::Ended { .. } if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
+                EventData::Ended { .. } if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
                     "ended: SIGKILL".to_owned()
                 }
-                Event::TreeEnded { .. } if self.lease.is_some() => {
+                EventData::TreeEnded { .. } if self.lease.is_some() => {
                     "tree ended: the lease was lost".to_owned()
                 }
-                Event::Plain(EventKind::Done) if self.is_passed_over(at) => {
+                EventData::Plain(EventKind::Done) if self.is_passed_over(at) => {
                     "not run at this point; it counts as done".to_owned()
                 }
                 _ => fact.text.clone(),
@@ -424,7 +424,7 @@ impl<'a> Chain<'a> {
         let with = self.events[at].path.as_str();
         let later =
             self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
-        let restarts_too = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
+        let restarts_too = |fact: &&&FactLine| fact.event() == EventData::DraggedAlong { with };
         let mut names: Vec<&str> =
             later.filter(restarts_too).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
@@ -507,7 +507,7 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     };
     let end = last_run().find(|fact| fact.path == path && fact.has_kind(EventKind::TreeEnded))?;
     if end.meaning() != (Meaning::TreeEnd { is_failure: true })
-        || matches!(end.event(), Event::TreeEnded { how: Some(TreeOutcome::Essential), .. })
+        || matches!(end.event(), EventData::TreeEnded { how: Some(TreeOutcome::Essential), .. })
     {
         return None;
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Step, Why};
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable, span};
 
 const WIDTH: usize = 80;
@@ -84,7 +84,7 @@ impl Why {
 
 /// Appends the output of a `before_kill` hook.
 fn write_evidence(out: &mut String, step: &Step) {
-    let Event::Evidence { output: Some(output) } = step.fact.event() else {
+    let EventData::Evidence { output: Some(output) } = step.fact.event() else {
         return;
     };
     if !output.is_empty() {

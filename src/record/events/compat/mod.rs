@@ -8,24 +8,24 @@ pub(super) mod kinds;
 use woodward_engine::{Reason, RestartReason};
 
 use super::fact::FactLine;
-use super::typed::{End, Event, ProgramError, StartFailure};
+use super::typed::{End, EventData, ProgramError, StartFailure};
 use crate::record::state::Cause;
 
 /// Fills in what earlier releases recorded only as text. The releases that record a standing have
 /// all the fields.
-pub(super) fn complete<'a>(event: &mut Event<'a>, line: &'a FactLine) {
+pub(super) fn complete<'a>(event: &mut EventData<'a>, line: &'a FactLine) {
     match event {
-        Event::Ended { end } if end.error.is_none() => {
+        EventData::Ended { end } if end.error.is_none() => {
             end.by_operator |= line.text.ends_with(", sent by an operator");
         }
-        Event::Ended { end } if !end.asked && !line.has_standing() => {
+        EventData::Ended { end } if !end.asked && !line.has_standing() => {
             end.out_of_memory |= is_out_of_memory(end.error);
         }
-        Event::StartFailed { error, out_of_memory, program, .. } if !line.has_standing() => {
+        EventData::StartFailed { error, out_of_memory, program, .. } if !line.has_standing() => {
             *out_of_memory |= is_out_of_memory(*error);
             *program = program.or_else(|| program_error((*error)?));
         }
-        Event::TermOver { why: why @ None, .. } if !line.path.is_empty() => {
+        EventData::TermOver { why: why @ None, .. } if !line.path.is_empty() => {
             *why = line.text.split_once(": ").map(|(_, why)| why);
         }
         _ => {}
@@ -51,25 +51,25 @@ fn is_out_of_memory(error: Option<&str>) -> bool {
 
 /// Returns the cause for an event from before causes were recorded, if the event does not state it
 /// itself.
-pub(super) fn cause(event: &Event<'_>, line: &FactLine) -> Option<Cause> {
+pub(super) fn cause(event: &EventData<'_>, line: &FactLine) -> Option<Cause> {
     let owned = |text: Option<&str>| text.map(str::to_owned);
     let detail = || line.end().unwrap_or(&line.text).to_owned();
 
     Some(match *event {
-        Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => {
+        EventData::Ended { end: End { reason: Some(Reason::NotReady), .. } } => {
             Cause::NotReady { detail: None }
         }
-        Event::Ended { end: End { asked: false, out_of_memory: true, error: Some(error), .. } } => {
-            Cause::OutOfMemory { detail: error.to_owned() }
-        }
-        Event::Ended { end: End { asked: false, .. } } => Cause::Ended { detail: detail() },
-        Event::StartFailed { why: Some(StartFailure::TooLate), error, .. } => {
+        EventData::Ended {
+            end: End { asked: false, out_of_memory: true, error: Some(error), .. },
+        } => Cause::OutOfMemory { detail: error.to_owned() },
+        EventData::Ended { end: End { asked: false, .. } } => Cause::Ended { detail: detail() },
+        EventData::StartFailed { why: Some(StartFailure::TooLate), error, .. } => {
             Cause::NotReady { detail: owned(error) }
         }
-        Event::StartFailed { exit: Some(exit), error, .. } => Cause::of_early_exit(exit, error),
-        Event::StartFailed { .. } => Cause::StartFailed { detail: detail() },
-        Event::Sick { error } => Cause::Unhealthy { detail: owned(error) },
-        Event::Restart { restart } if restart.reason == RestartReason::Requested => {
+        EventData::StartFailed { exit: Some(exit), error, .. } => Cause::of_early_exit(exit, error),
+        EventData::StartFailed { .. } => Cause::StartFailed { detail: detail() },
+        EventData::Sick { error } => Cause::Unhealthy { detail: owned(error) },
+        EventData::Restart { restart } if restart.reason == RestartReason::Requested => {
             Cause::Restarted { operator: line.operator() }
         }
         _ => return None,
@@ -85,9 +85,9 @@ mod tests {
     impl FactLine {
         /// Returns whether a fallback for earlier releases adds anything to the event.
         pub(crate) fn needs_fallback(&self) -> bool {
-            let event = Event::decode(self);
+            let event = EventData::decode(self);
             let has_cause = self.has_standing() || stated_cause(&event).is_some();
-            let lacks_failure = matches!(event, Event::TreeEnded { failure: None, .. })
+            let lacks_failure = matches!(event, EventData::TreeEnded { failure: None, .. })
                 && self.meaning() == Meaning::TreeEnd { is_failure: true };
 
             event != self.event() || lacks_failure || !has_cause && cause(&event, self).is_some()

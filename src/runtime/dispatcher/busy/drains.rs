@@ -10,7 +10,7 @@ use woodward_engine::{Gen, Time};
 use super::BusyServices;
 use crate::os::clock;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::span;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
@@ -194,7 +194,7 @@ impl Dispatcher {
             for pending in
                 self.busy.operations.iter().filter(|it| it.protected.contains(&generation))
             {
-                pending.report(&watched.path, generation.0, Event::Plain(kind), text.clone());
+                pending.report(&watched.path, generation.0, EventData::Plain(kind), text.clone());
             }
         }
         self.record_about(generation, kind, text);

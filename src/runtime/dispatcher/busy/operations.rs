@@ -329,7 +329,7 @@ impl Dispatcher {
             self.record.fact(pending.report(
                 &service.path,
                 service.generation,
-                typed::Event::BusyExpired { elsewhere: false },
+                typed::EventData::BusyExpired { elsewhere: false },
                 text,
             ));
         }
@@ -391,7 +391,7 @@ impl Dispatcher {
         let left = about(Duration::from_millis(left));
         let text = format!("{}; {what} waits for it, for at most {left}", service.reason.text());
 
-        let event = typed::Event::Plain(EventKind::Deferred);
+        let event = typed::EventData::Plain(EventKind::Deferred);
         let line = if service.host.is_some() {
             pending.report(&what.path, 0, event, format!("{} is {text}", service.name()))
         } else {
@@ -408,7 +408,7 @@ impl Dispatcher {
         for generation in &pending.protected {
             let Some(watched) = self.busy.services.get(generation) else { continue };
             let report = |kind, text| {
-                pending.report(&watched.path, generation.0, typed::Event::Plain(kind), text)
+                pending.report(&watched.path, generation.0, typed::EventData::Plain(kind), text)
             };
 
             if let Some(why) = &watched.error {

@@ -11,7 +11,7 @@ use super::{Owner, PendingOperation};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, WaitReason};
@@ -138,7 +138,7 @@ impl Dispatcher {
                         pending.interruption
                     );
                     let event =
-                        pending.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
+                        pending.report(path, 0, EventData::BusyExpired { elsewhere: true }, text);
                     self.record.fact(event);
                 }
             }

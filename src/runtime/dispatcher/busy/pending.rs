@@ -6,7 +6,7 @@ use woodward_engine::{Gen, Time};
 
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{Event, Marks};
+use crate::record::events::typed::{EventData, Marks};
 use crate::record::format::rfc3339;
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
@@ -170,7 +170,13 @@ impl PendingOperation {
     }
 
     /// Sends the requester an event about the operation, and returns that event for the record.
-    pub fn report(&self, path: &str, generation: u64, event: Event<'_>, text: String) -> FactLine {
+    pub fn report(
+        &self,
+        path: &str,
+        generation: u64,
+        event: EventData<'_>,
+        text: String,
+    ) -> FactLine {
         let who = &self.interruption.who;
         let event = FactLine::new(clock::wall(), 0, path, generation, event, text)
             .with_part(Marks { wait: Some(&self.id), ..Marks::default() });

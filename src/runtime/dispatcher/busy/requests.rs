@@ -8,7 +8,7 @@ use woodward_engine::Input as EngineInput;
 use super::{BusyServices, Owner, PendingOperation};
 use crate::os::clock;
 use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 use crate::record::waits::OpenWait;
 use crate::runtime::Who;
@@ -237,7 +237,7 @@ impl Dispatcher {
                 let event = pending.report(
                     &pending.interruption.path,
                     0,
-                    Event::Plain(EventKind::DeferralOverridden),
+                    EventData::Plain(EventKind::DeferralOverridden),
                     text,
                 );
                 self.record.fact(event.wanted_by(&who));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::runtime::apply::{Applier, Refused};
 
 /// How the cluster takes part in an apply.
@@ -63,7 +63,7 @@ impl Applier<'_> {
                     0,
                     id,
                     0,
-                    Event::Applied { revision: None, cause: None, pending: true },
+                    EventData::Applied { revision: None, cause: None, pending: true },
                     note,
                 ));
             }

@@ -116,7 +116,7 @@ impl VirtualHost {
 
         if self.now >= self.next_run {
             self.next_run = self.now + self.interval;
-            let due = typed::Event::JobDue { due: None };
+            let due = typed::EventData::JobDue { due: None };
             self.record(FactLine::new(self.now, 0, UPLOAD, 0, due, String::new()));
             self.feed(Input::RunJob(UPLOAD.into()));
         }
@@ -170,7 +170,7 @@ impl VirtualHost {
         let uptime = run.pass_check(Time(now), file_age.map(Duration::from_millis));
         health.set_worked_for(uptime);
         if self.annotations.pass_check(path, uptime) {
-            let restored = typed::Event::HealthRestored { check: true };
+            let restored = typed::EventData::HealthRestored { check: true };
             self.record(FactLine::new(now, 0, path, generation.0, restored, String::new()));
         }
     }

@@ -5,7 +5,7 @@ use crate::record::analysis::condition::ProblemKind;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 
 /// Why a running service does no work. Each has its own end.
@@ -35,36 +35,36 @@ impl TimelineBuilder {
         let path = &fact.path;
 
         match (fact.event(), meaning) {
-            (Event::HealthFailing { check: true }, _) => {
+            (EventData::HealthFailing { check: true }, _) => {
                 self.impair(path, Impairment::Unhealthy, self.at)
             }
-            (Event::HealthRestored { check: true }, _) => {
+            (EventData::HealthRestored { check: true }, _) => {
                 let until = self.at.saturating_sub(fact.marks().up_ms.unwrap_or(0));
                 self.restore(path, Impairment::Unhealthy, until)
             }
-            (Event::Plain(EventKind::Suspended), _) => self.suspend(fact),
+            (EventData::Plain(EventKind::Suspended), _) => self.suspend(fact),
             // A new daemon suspends the checks again if they still fail.
-            (Event::Plain(EventKind::Resumed | EventKind::Adopted), _) => {
+            (EventData::Plain(EventKind::Resumed | EventKind::Adopted), _) => {
                 self.restore(path, Impairment::Suspended, self.at)
             }
-            (Event::Plain(EventKind::BusyResumeFailed), _) => {
+            (EventData::Plain(EventKind::BusyResumeFailed), _) => {
                 self.impair(path, Impairment::LeftDrained, self.at)
             }
-            (Event::Plain(EventKind::BusyResumed), _) => {
+            (EventData::Plain(EventKind::BusyResumed), _) => {
                 self.restore(path, Impairment::LeftDrained, self.at)
             }
-            (Event::ProblemOpened { entry }, Meaning::ProblemOpened(problem))
+            (EventData::ProblemOpened { entry }, Meaning::ProblemOpened(problem))
                 if entry.problem == Some(ProblemKind::BusyOverdue) =>
             {
                 self.impair(path, Impairment::Overdue, problem.since)
             }
             (_, Meaning::ProblemClosed { until }) => self.restore(path, Impairment::Overdue, until),
 
-            (Event::JobMissed { planned: false, .. }, _) => self.lose_run(fact, "missed a run"),
-            (Event::JobSkipped { .. }, _) => self.lose_run(fact, "skipped a run"),
+            (EventData::JobMissed { planned: false, .. }, _) => self.lose_run(fact, "missed a run"),
+            (EventData::JobSkipped { .. }, _) => self.lose_run(fact, "skipped a run"),
 
             // The process that was impaired is gone.
-            (Event::Ended { .. } | Event::Starting { .. }, _) => {
+            (EventData::Ended { .. } | EventData::Starting { .. }, _) => {
                 if let Some(track) = self.tracks.get_mut(path) {
                     track.impairment = None;
                 }
@@ -77,7 +77,7 @@ impl TimelineBuilder {
     /// short. It follows the other effects of the event.
     pub(super) fn note_lost_work(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
         if fact.has_kind(EventKind::JobFailed)
-            && matches!(fact.event(), Event::JobFailed { cut: true, .. })
+            && matches!(fact.event(), EventData::JobFailed { cut: true, .. })
         {
             return self.lose_run(fact, "its run was cut short");
         }

@@ -5,7 +5,7 @@ use super::{Builder, Draft, Escalation, Kind, MAX_ESCALATIONS, Outcome, QUIET_TI
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::{self, EventKind, Weight};
-use crate::record::events::typed::Event;
+use crate::record::events::typed::EventData;
 
 /// Problems of the host that last for a while: the event that reports one, and the events that end
 /// it.
@@ -53,7 +53,7 @@ impl Builder {
         }
         self.host.clear();
 
-        let is_upgrade = matches!(fact.event(), Event::DaemonStarted { planned: true, .. });
+        let is_upgrade = matches!(fact.event(), EventData::DaemonStarted { planned: true, .. });
         let cause = if is_upgrade {
             "woodward was upgraded"
         } else if follows {
@@ -80,10 +80,10 @@ impl Builder {
         let kind = fact.event_kind();
         // A log file that works again is reported for whichever service writes first.
         let subject = match fact.event() {
-            Event::Plain(EventKind::OutputLost | EventKind::OutputBack) => "",
-            Event::NodeDead { about, .. }
-            | Event::NodeBack { about }
-            | Event::NodeFenced { about, .. } => about.unwrap_or_default(),
+            EventData::Plain(EventKind::OutputLost | EventKind::OutputBack) => "",
+            EventData::NodeDead { about, .. }
+            | EventData::NodeBack { about }
+            | EventData::NodeFenced { about, .. } => about.unwrap_or_default(),
             _ => &fact.path,
         };
 
@@ -104,8 +104,8 @@ impl Builder {
         }
 
         let origin = match fact.event() {
-            Event::JobMissed { planned: true, .. } => Kind::Operator,
-            Event::JobMissed { .. } => Kind::Failure,
+            EventData::JobMissed { planned: true, .. } => Kind::Operator,
+            EventData::JobMissed { .. } => Kind::Failure,
             _ => Kind::Host,
         };
 
@@ -151,12 +151,14 @@ impl Builder {
 fn is_notable(fact: &FactLine, lasts: bool) -> bool {
     match fact.event() {
         // The event about the whole node names the groups.
-        Event::TermOver { .. } => fact.path.is_empty(),
-        Event::GroupGiven { why, .. } => why != Some("first"),
+        EventData::TermOver { .. } => fact.path.is_empty(),
+        EventData::GroupGiven { why, .. } => why != Some("first"),
         // The exit of the run has begun an incident already.
-        Event::JobFailed { .. } => false,
-        Event::JobMissed { .. } | Event::NodeFenced { .. } | Event::Maintenance { .. } => true,
-        Event::Plain(EventKind::ApplyRefused) => true,
+        EventData::JobFailed { .. } => false,
+        EventData::JobMissed { .. }
+        | EventData::NodeFenced { .. }
+        | EventData::Maintenance { .. } => true,
+        EventData::Plain(EventKind::ApplyRefused) => true,
         _ => lasts || kinds::find(&fact.kind).is_some_and(|kind| kind.weight == Weight::Error),
     }
 }

@@ -21,7 +21,7 @@ use crate::record::Who;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{BLAME_DELAY, Command, Failure, Meaning};
-use crate::record::events::typed::{Event, RevisionCause};
+use crate::record::events::typed::{EventData, RevisionCause};
 use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::record::state::ChildState;
 use crate::record::view::{self, State};
@@ -497,7 +497,7 @@ impl Builder {
             text = format!("restart limit exceeded: {text}");
         }
         *is_parking =
-            matches!(fact.event(), Event::LimitExceeded { then: Some(Exhausted::Park), .. });
+            matches!(fact.event(), EventData::LimitExceeded { then: Some(Exhausted::Park), .. });
 
         let escalation = Escalation { at: fact.at, path: fact.path.clone(), text };
         push_limited(&mut incident.escalations, escalation, MAX_ESCALATIONS);
@@ -558,9 +558,9 @@ impl Builder {
     fn applied(&mut self, fact: &FactLine) {
         let number = self.begin(fact, Kind::Operator, fact.text.clone());
         let (name, is_plain_apply) = match fact.event() {
-            Event::Applied { cause: Some(RevisionCause::Undo), .. } => ("undo", false),
-            Event::Applied { cause: Some(RevisionCause::Rollback), .. } => ("rollback", false),
-            event => ("apply", !matches!(event, Event::Applied { pending: true, .. })),
+            EventData::Applied { cause: Some(RevisionCause::Undo), .. } => ("undo", false),
+            EventData::Applied { cause: Some(RevisionCause::Rollback), .. } => ("rollback", false),
+            event => ("apply", !matches!(event, EventData::Applied { pending: true, .. })),
         };
         if let Some(action) = action(fact, name) {
             self.drafts[number].incident.actions.push(action);

@@ -12,7 +12,7 @@ use crate::record::analysis::condition::{ProblemKind, tree_failure};
 use crate::record::analysis::problems::OpenProblem;
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{Command, Opened};
-use crate::record::events::typed::{Event, ProblemEntry};
+use crate::record::events::typed::{EventData, ProblemEntry};
 use crate::record::format::{is_within, range_within};
 use crate::record::state::Cause;
 
@@ -60,7 +60,7 @@ impl Builder {
     /// Adds a missed run to the incident of the dependency that has caused it. Returns whether
     /// there is one.
     pub(super) fn charge_miss(&mut self, miss: &FactLine) -> bool {
-        let Event::JobMissed { dependency: Some(dependency), .. } = miss.event() else {
+        let EventData::JobMissed { dependency: Some(dependency), .. } = miss.event() else {
             return false;
         };
         let known = self
@@ -237,7 +237,7 @@ impl Builder {
             let affected = Some(affected.iter().map(String::as_str).collect());
             let entry = ProblemEntry { affected, ..ProblemEntry::default() };
             let event =
-                FactLine::new(now, 0, path, 0, Event::ProblemOpened { entry }, String::new());
+                FactLine::new(now, 0, path, 0, EventData::ProblemOpened { entry }, String::new());
             self.open_problem(&event, Opened::new(kind, root, cause, *since));
         }
     }
