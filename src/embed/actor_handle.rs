@@ -91,8 +91,8 @@ impl<M: Message> ActorHandle<M> {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counter = ActorHandle::named("frames");
-    /// let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter,
-    /// 0))); let running = Builder::new(tree).start().await?;
+    /// let actor = Task::actor("counter", &counter, |_| (Counter, 0));
+    /// let running = Builder::new(Supervisor::new("site").child(actor)).start().await?;
     /// assert!(running.ready().await);
     /// assert!(woodward::embed::ractor::registry::where_is("frames").is_some());
     /// # running.stop().await?;
@@ -284,8 +284,9 @@ impl<M: Message> ActorHandle<M> {
     /// # let running = Builder::new(tree).start().await?;
     /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
     /// running.stop().await?;
-    /// assert_eq!(counter.call(Count::Get, Duration::from_millis(1)).await,
-    /// Err(ActorError::NotRunning)); # Ok(()) }
+    /// let late = counter.call(Count::Get, Duration::from_millis(1)).await;
+    /// assert_eq!(late, Err(ActorError::NotRunning));
+    /// # Ok(()) }
     /// ```
     pub async fn call<R>(
         &self,

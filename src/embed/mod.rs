@@ -480,8 +480,9 @@ impl Builder {
     ///     kind = "task"
     /// "#)?;
     /// let counter = ActorHandle::new();
-    /// let running = Builder::read(&file)?.actor("counter", &counter, |_| (Counter,
-    /// 0)).start().await?; assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
+    /// let builder = Builder::read(&file)?.actor("counter", &counter, |_| (Counter, 0));
+    /// let running = builder.start().await?;
+    /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
