@@ -188,8 +188,12 @@ fn supervisorctl_tail_reads_the_log_file_and_otherwise_the_memory() {
     bed.wait("the end of the file", |bed| bed.read("followed").ends_with("out\n"));
     bed.write("web.log", "new\n");
     bed.wait("the new contents", |bed| bed.read("followed").ends_with("out\nnew\n"));
-    bed.stop();
+
+    // The follower notices the exit only at its next poll, so `Bed::stop` could find it left over.
+    bed.client_ok(&["shutdown"]);
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
     follower.wait().expect("it exits with the daemon");
+    assert_eq!(bed.leftovers(), [] as [String; 0]);
 }
 
 #[test]
