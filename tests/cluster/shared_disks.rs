@@ -334,7 +334,7 @@ fn the_guides_postgresql_loses_no_write_on_ext4_or_xfs() {
 #[test]
 fn the_guides_postgresql_never_runs_on_a_stale_mount() {
     for file_system in ["ext4", "xfs"] {
-        for event in ["stop", "outage", "power-cut"] {
+        for event in ["repair", "stop", "outage", "power-cut"] {
             run_postgresql_trial(&[file_system, event]);
         }
     }

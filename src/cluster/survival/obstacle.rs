@@ -279,11 +279,15 @@ impl Obstacle {
 }
 
 /// Returns what to do about a stale mount on `node`, in whole sentences.
+///
+/// A running group stops last, because `node` could otherwise write over what the owner's unmount
+/// has flushed. A group that is down has to be stopped first, or it would start without the check.
 pub(in crate::cluster) fn stale_mount_advice(group: &str, node: &str) -> String {
     format!(
-        "Run `woodward cluster stop {group}`, and power off {node} without a shutdown, because removing its mount would \
-         write its old cache to the disk. Check the file system, and then run `woodward cluster start {group}`. If {node} \
-         has a disk of its own that is a clone, give that disk a new UUID instead."
+        "Power off {node} without a shutdown, because removing its mount would write its old cache to the disk. Run \
+         `woodward cluster stop {group}` after that if {group} is running, and before that if it is down. Check the file \
+         system, and then run `woodward cluster start {group}`. If {node} has a disk of its own that is a clone, give \
+         that disk a new UUID instead."
     )
 }
 
