@@ -280,13 +280,13 @@ pub struct WorkerPlan {
     pub bound: Bound,
 }
 
-impl WorkerPlan {
-    /// Returns whether the command is `woodward guard lock`, also behind `env` or in a shell.
-    pub(crate) fn runs_under_guard_lock(&self) -> bool {
-        self.command.windows(2).any(|pair| pair == ["guard", "lock"])
-            || self.command.iter().any(|script| script.contains(" guard lock "))
-    }
+/// Returns whether `command` is `woodward guard lock`, also behind `env` or in a shell.
+pub(crate) fn is_guard_lock(command: &[String]) -> bool {
+    command.windows(2).any(|pair| pair == ["guard", "lock"])
+        || command.iter().any(|script| script.contains(" guard lock "))
+}
 
+impl WorkerPlan {
     /// Returns whether an orderly stop also signals the processes that the main process leaves,
     /// such as the application behind `npm start`. A container or a unit is stopped by its own
     /// manager. The programs of a supervisord.conf keep the behaviour of supervisord.

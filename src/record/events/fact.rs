@@ -179,8 +179,12 @@ impl FactLine {
 
     /// Returns whether the event is an exit by SIGKILL for which woodward knows no sender.
     pub(crate) fn is_unexplained_kill(&self) -> bool {
-        let kill = Some(Exit::Signal(libc::SIGKILL));
+        // Every event of a restart is tested, and decoding all of them would slow it down.
+        if !self.has_kind(EventKind::Ended) && !self.has_kind(EventKind::StartFailed) {
+            return false;
+        }
 
+        let kill = Some(Exit::Signal(libc::SIGKILL));
         match self.event() {
             EventData::Ended { end } => {
                 let is_explained = end.asked

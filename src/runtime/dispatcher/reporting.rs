@@ -12,6 +12,7 @@ use super::super::worker::StartError;
 use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated, sockets};
 use crate::os::clock;
+use crate::plan::is_guard_lock;
 use crate::record::Stream;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
 use crate::record::events::kinds::EventKind;
@@ -326,7 +327,7 @@ impl Dispatcher {
         }
         if line.is_unexplained_kill()
             && extras.by_hand != Some(libc::SIGKILL)
-            && entry.is_some_and(|entry| entry.plan.to_plan().runs_under_guard_lock())
+            && entry.is_some_and(|entry| is_guard_lock(&entry.plan.command.to_argv()))
         {
             line.suspect_fuse();
         }
