@@ -356,7 +356,9 @@ async fn supervise(
         directory.finish().await;
     }
     if let DaemonExit::Code(_) = end {
-        handle.record().report_containers_at_exit().await;
+        let recorded = handle.record().started_containers().all();
+        let survivors = handle.surviving_containers(recorded).await;
+        handle.record().report_containers_at_exit(&survivors).await;
         handle.durable().close().await;
         handle.record().report_unwritten_history();
         handle.record().let_followers_catch_up().await;

@@ -13,7 +13,7 @@ use super::events::typed::Marks;
 use super::events::{history, recent};
 use super::{EventCallback, Record};
 use crate::os::clock;
-use crate::os::process::started_containers::StartedContainers;
+use crate::os::process::started_containers::{StartedContainer, StartedContainers};
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn_blocking};
@@ -121,13 +121,12 @@ impl Record {
 
     /// Reports the Docker containers that may outlive woodward, which makes `woodward shutdown`
     /// fail.
-    pub(crate) async fn report_containers_at_exit(&self) {
-        let containers = self.started_containers().all();
+    pub(crate) async fn report_containers_at_exit(&self, containers: &[StartedContainer]) {
         if containers.is_empty() {
             return;
         }
 
-        for container in &containers {
+        for container in containers {
             let marks = Marks { container: Some(&container.name), ..Marks::default() };
             let kind = EventKind::HookFailed.name();
             self.fact(

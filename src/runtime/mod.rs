@@ -21,6 +21,7 @@
 //! | `durable` | Writes what must survive a reboot, and reports what it cannot read or write. |
 //! | `supervisord` | Changes the groups of a `supervisord.conf`, and serves its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
+//! | `surviving_containers` | Finds out which Docker containers have outlived their services. |
 //! | `systemd` | Records which unit runs a tree, orders its stop, and keeps systemd from restarting it after a shutdown. |
 //!
 //! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's
@@ -44,6 +45,7 @@ pub(crate) mod recovery;
 pub(crate) mod saved;
 pub(crate) mod status;
 pub(crate) mod supervisord;
+mod surviving_containers;
 pub(crate) mod systemd;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -37,6 +37,17 @@ impl Host {
         self
     }
 
+    /// Starts a woodward that cannot see the processes of its containers, as with a remote engine.
+    fn start_in_pid_namespace(&mut self, tree: &str) {
+        let hidden = self.bed.path().join("in-a-pid-namespace");
+        let unshare = "unshare --pid --fork --kill-child --mount-proc";
+        write_program(&hidden, &format!("#!/bin/sh\nexec {unshare} {:?} \"$@\"\n", program()));
+        self.bed.set_program(&hidden);
+        self.start(tree);
+        self.bed.set_program(&program());
+        self.bed.wait_until_up();
+    }
+
     /// Runs an action of the resource agent for `tree.toml`.
     fn agent(&self, action: &str) -> Output {
         let place = |name: &str| self.bed.path().join(name);
@@ -71,13 +82,7 @@ fn a_restart_of_the_engine_is_not_counted_and_a_crash_is() {
 #[test]
 fn a_quick_restart_of_an_engine_whose_processes_are_not_visible_is_not_counted() {
     let mut host = Host::docker().with_networks();
-    let hidden = host.bed.path().join("in-a-pid-namespace");
-    let unshare = "unshare --pid --fork --kill-child --mount-proc";
-    write_program(&hidden, &format!("#!/bin/sh\nexec {unshare} {:?} \"$@\"\n", program()));
-    host.bed.set_program(&hidden);
-    host.start(TREE);
-    host.bed.set_program(&program());
-    host.bed.wait_until_up();
+    host.start_in_pid_namespace(TREE);
     let generation = host.bed.generation("t/db");
 
     host.stop_engine();
@@ -175,6 +180,31 @@ fn a_stop_and_a_shutdown_fail_if_a_hung_engine_keeps_the_container() {
 }
 
 #[test]
+fn a_stop_and_a_shutdown_succeed_once_the_engine_confirms_the_exit_of_an_invisible_container() {
+    let tree = TREE.replace("\"1m\"", "\"1s\"");
+    let second = tree[tree.rfind("[[child]]").expect("it has one")..].replace("\"db\"", "\"web\"");
+    let mut host = Host::docker().with_networks();
+    // The containers ignore the stop signal that the engine delivers when it continues.
+    host.start_in_pid_namespace(&format!("{tree}{second}").replace("trap 'exit 0' TERM; ", ""));
+
+    host.signal_engine("STOP");
+    expect_exit(&host.bed.client(&["stop", "t/db"]), 1, SURVIVES);
+    expect_exit(&host.bed.client(&["stop", "t/web"]), 1, "t.web");
+    host.signal_engine("CONT");
+    expect_exit(&host.bed.client(&["stop", "t/db"]), 1, SURVIVES);
+
+    host.sh("docker stop -t 0 t.db; docker rm --force t.web");
+    host.bed.client_ok(&["stop", "t/db"]);
+
+    // A client cannot wait for an exit in another PID namespace. It would fail for a record.
+    let record = host.bed.path().join("state/t/run/docker-containers/t.web.json");
+    assert!(record.exists());
+    host.bed.client_ok(&["shutdown", "--no-wait"]);
+    host.bed.wait_for_exit();
+    assert!(!record.exists(), "{}", host.bed.output());
+}
+
+#[test]
 fn a_stop_kills_a_container_in_time_although_its_engine_is_gone() {
     let mut host = Host::docker().with_networks().with_live_restore();
     host.start(&TREE.replace("\"1m\"", "\"1s\"").replace("trap 'exit 0' TERM; ", ""));
@@ -201,6 +231,13 @@ fn the_resource_agent_fails_a_stop_for_a_hung_engine_and_not_for_a_stopped_one()
     host.signal_engine("CONT");
     expect_exit(&host.agent("stop"), 0, "");
     assert_eq!(host.sh("docker ps --quiet"), "");
+
+    // An operator has removed a container whose processes were not visible.
+    let record = r#"{"path": "t/db", "name": "t.db", "first": null}"#;
+    host.sh("docker rm --force t.db");
+    host.bed.write("run/t/docker-containers/t.db.json", record);
+    expect_exit(&host.agent("stop"), 0, "");
+    assert!(!host.bed.path().join("run/t/docker-containers/t.db.json").exists());
 
     expect_exit(&host.agent("start"), 0, "");
     host.stop_engine();

@@ -151,7 +151,7 @@ impl<H: DaemonApi> Follower<'_, H> {
 
         if self.verb == "stop"
             && matches!(ending, Ending::Done)
-            && let Some(problem) = self.surviving_containers().or_else(|| self.kept_disk())
+            && let Some(problem) = self.surviving_containers().await.or_else(|| self.kept_disk())
         {
             ending = Ending::Incomplete(Box::new(problem));
         }
@@ -166,9 +166,10 @@ impl<H: DaemonApi> Follower<'_, H> {
     }
 
     /// Returns the error of a stop after which Docker containers may still be running.
-    fn surviving_containers(&self) -> Option<ApiError> {
+    async fn surviving_containers(&self) -> Option<ApiError> {
         let CommandTask { daemon, path, .. } = self.task;
-        let mut containers = daemon.handle().ok()?.record().started_containers().all();
+        let runtime = daemon.handle().ok()?;
+        let mut containers = runtime.record().started_containers().all();
         containers.retain(|container| is_within(&container.path, path));
         if containers.is_empty() {
             return None;
@@ -179,6 +180,7 @@ impl<H: DaemonApi> Follower<'_, H> {
         containers.retain(|container| {
             !rows.iter().any(|row| row.path == container.path && row.pid.is_some())
         });
+        let containers = runtime.surviving_containers(containers).await;
         if containers.is_empty() {
             return None;
         }

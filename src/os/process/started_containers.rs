@@ -34,6 +34,12 @@ impl StartedContainer {
         StartedContainer { path, name, first: first.map(|pid| (pid, clock::started(pid))) }
     }
 
+    /// Returns whether its first process is on this host, so that its exit needs no engine to be
+    /// seen.
+    pub(crate) fn is_visible(&self) -> bool {
+        self.first.is_some()
+    }
+
     fn may_be_running(&self) -> bool {
         self.first.is_none_or(|(pid, started)| {
             !Stat::of(pid).has_ended() && clock::started(pid) == started
@@ -63,6 +69,11 @@ pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
         "when the Docker Engine answers again, run docker stop {}",
         names.collect::<Vec<_>>().join(" ")
     )
+}
+
+/// Returns whether an error of docker is the engine's answer that the container does not exist.
+pub(crate) fn is_no_such_container(error: &str) -> bool {
+    error.to_lowercase().contains("no such container")
 }
 
 /// The directory with a file for each started container.
@@ -97,7 +108,6 @@ impl StartedContainers {
         )
     }
 
-    #[cfg(feature = "full")]
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         atomic_file::remove_unsynced(&self.file(name))
     }
@@ -121,7 +131,7 @@ impl StartedContainers {
 
     /// Returns the paths of the services whose container is seen to run on this host.
     pub(crate) fn paths_running_here(&self) -> Vec<String> {
-        let local = self.all().into_iter().filter(|container| container.first.is_some());
+        let local = self.all().into_iter().filter(StartedContainer::is_visible);
         local.map(|container| container.path).collect()
     }
 }

@@ -35,7 +35,7 @@ use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::daemon::trees::literal_tree_id;
 use crate::daemon::trees::{self, Trees};
-use crate::os::process::started_containers::StartedContainers;
+use crate::os::process::started_containers::{StartedContainers, is_no_such_container};
 use crate::os::{clock, sidecar};
 use crate::plan::Plan;
 use crate::record::analysis::condition::{Condition, Report, Status};
@@ -599,7 +599,12 @@ fn kill_containers(containers: &StartedContainers) -> Outcome {
         let answer = runtime.block_on(async {
             tokio::time::timeout(DOCKER_TIMEOUT, sidecar::asked(&command)).await
         });
-        if matches!(answer, Ok(Ok(_))) {
+        let is_gone = match answer {
+            Ok(Ok(_)) => true,
+            Ok(Err(why)) => is_no_such_container(&why),
+            Err(_) => false,
+        };
+        if is_gone {
             // A record that remains only makes the next stop repeat the command.
             let _ = containers.remove(&container.name);
         } else if containers.find(&container.name).is_some() {
