@@ -137,6 +137,25 @@ fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
 }
 
 #[test]
+fn a_wait_ends_with_the_reason_if_a_standby_has_a_stopped_tree() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let gas01 = node(&operator, &etcd, "gas01", CENTRAL);
+    gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
+    let mut gas02 = Bed::new();
+    gas02.settings(&format!("node = \"gas02\"\netcd = \"{}\"\n", etcd.url(0)));
+    let own =
+        gas02.write("own.toml", "id = 'own'\n[[child]]\nid = 'agent'\ncommand = 'sleep 1000'\n");
+    gas02.run(&[gas02.write("acs.toml", CENTRAL), own]);
+    gas02.wait("its own tree", |host| host.client(&["is-up", "own"]).status.success());
+    operator.add("gas02", &gas02);
+    let wait = format!("{}s", wait::timeout().as_secs());
+    operator.run(0, &["is-up", "-H", "all", "--wait", &wait]);
+
+    gas02.client_ok(&["stop", "own"]);
+    operator.run(1, &["is-up", "-H", "all", "--wait", &wait]).shows("stopped with own");
+}
+
+#[test]
 fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
     let (operator, etcd) = (Operator::new(""), Etcd::with_members(1));
     let tree = CENTRAL

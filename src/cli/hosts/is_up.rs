@@ -165,27 +165,40 @@ impl Remote {
     }
 
     /// Checks a host except for the groups that run `elsewhere`. A standby keeps the stopped tree
-    /// of each group that it has run before, so a wait for the whole host would never end.
+    /// of each group that it has run before, and would then never be up as a whole.
     async fn check_standby(&self, own: &[String], elsewhere: &[String], wait: Duration) -> Checked {
-        if !own.is_empty() && !wait.is_zero() {
-            let checked = self.check(own, wait).await;
-            if checked.problem.is_some() {
-                return checked;
-            }
+        let is_elsewhere = |path: &str| elsewhere.iter().any(|group| group == tree_of(path));
+
+        // Without such a tree, the host itself knows best when a wait has become pointless.
+        let mut checked = self.list_missing().await;
+        let has_listed = checked.problem.is_none() || !checked.missing.is_empty();
+        if has_listed && !checked.missing.iter().any(|path| is_elsewhere(path)) {
+            return self.check(&[], wait).await;
         }
 
-        // Only a check of the whole host finds the trees that have no daemon.
-        let listing = self.invocation.clone().keeping(|option| option != "wait").with("json", None);
-        let mut checked = self.run(listing.words(&[])).await;
+        if !own.is_empty() && !wait.is_zero() {
+            let waited = self.check(own, wait).await;
+            if waited.problem.is_some() {
+                return waited;
+            }
+            checked = self.list_missing().await;
+        }
         if checked.missing.is_empty() {
             return checked;
         }
 
-        checked.missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
+        checked.missing.retain(|path| !is_elsewhere(path));
         checked.problem = self.explain(&checked.missing, own).await;
         // The wait has not covered what is missing, which may be about to start.
         checked.is_worth_retrying = true;
         checked
+    }
+
+    /// Checks the whole host without waiting. Only such a check finds the trees that have no
+    /// daemon.
+    async fn list_missing(&self) -> Checked {
+        let listing = self.invocation.clone().keeping(|option| option != "wait").with("json", None);
+        self.run(listing.words(&[])).await
     }
 
     /// Returns the problem of the `missing` paths, with the host's reasons if it has any.
