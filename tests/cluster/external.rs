@@ -491,3 +491,45 @@ shutdown = "10m""#;
         assert!(central.output().contains("on other hosts have stopped"), "{}", central.output());
     }
 }
+
+#[test]
+fn hosts_that_depend_on_each_other_do_not_wait_for_each_other_in_a_shutdown() {
+    let tree = |order: &str, own: &str, other: &str| {
+        let after = if order == "listed" { "" } else { "after = ['peer']" };
+        format!(
+            r#"id = "{own}"
+strategy = "one_for_all"
+order = "{order}"
+[[child]]
+id = "server"
+command = "sleep 1000"
+[[child]]
+id = "peer"
+kind = "external"
+ready = {{ service = "{other}/server" }}
+[[child]]
+id = "client"
+command = "sleep 1000"
+{after}
+"#
+        )
+    };
+
+    for (order, is_together) in [("listed", false), ("listed", true), ("dependencies", true)] {
+        let etcd = Etcd::with_members(1);
+        let mut east = host(&etcd, "gas01", &tree(order, "east", "west"));
+        let mut west = host(&etcd, "gas02", &tree(order, "west", "east"));
+        wait_for_claims(&etcd, &east, "gas01", 1);
+        wait_for_claims(&etcd, &west, "gas02", 1);
+
+        kill(east.keeper_pid(), libc::SIGTERM);
+        if !is_together {
+            east.wait("the provider to stop", |bed| bed.output().contains("hosts have stopped"));
+        }
+        kill(west.keeper_pid(), libc::SIGTERM);
+        assert!(east.wait_for_exit().success() && west.wait_for_exit().success());
+
+        let output = east.output() + &west.output();
+        assert!(!output.contains("still stopping on"), "{order}, {is_together}:\n{output}");
+    }
+}

@@ -126,4 +126,17 @@ impl Engine {
         let all = [id].into_iter().chain(starts).chain(stops);
         self.paths_in_order(all.filter_map(|path| self.paths[path].child))
     }
+
+    /// Returns the siblings that cannot start before the child at `id` is ready.
+    #[doc(hidden)]
+    pub fn started_after(&self, id: PathId) -> Vec<PathId> {
+        let Some(child_index) = self.paths[id].child else { return Vec::new() };
+        let child = &self.child[child_index];
+        if self.nodes[child.node].by_dependencies() {
+            return self.paths_in_order(self.dependents(child_index));
+        }
+
+        let siblings = self.list_children(child.node).into_iter();
+        self.paths_in_order(siblings.filter(|&other| self.child[other].seq > child.seq))
+    }
 }

@@ -6,7 +6,7 @@
 //! exit. Silence is not an exit: if etcd or the provider's offer is missing, the generation stays
 //! up, unless the child has a `lost_timeout`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -425,10 +425,18 @@ impl Dispatcher {
         // A follower that is stopping already would not be restarted, so only a stop lists it.
         let followers = self.engine.impact(id, &Verb::Stop { with_dependents: false }).stops;
 
-        let siblings = self.engine.restarted_with(id).into_iter().chain(followers);
-        let rows = siblings
-            .filter(|&sibling| sibling != id)
-            .filter_map(|sibling| self.engine.row(sibling));
+        let mut siblings = self.engine.restarted_with(id);
+        siblings.extend(followers);
+        siblings.retain(|&sibling| sibling != id);
+
+        // A sibling that starts without the external child may be needed by that child's provider.
+        // Each of the two hosts would then wait for the other.
+        if parent(path).is_some_and(|above| self.directory.providing.has_provider_below(above)) {
+            let later = HashSet::<PathId>::from_iter(self.engine.started_after(id));
+            siblings.retain(|sibling| later.contains(sibling));
+        }
+
+        let rows = siblings.into_iter().filter_map(|sibling| self.engine.row(sibling));
         rows.map(|row| (row.path, row.generation)).collect()
     }
 

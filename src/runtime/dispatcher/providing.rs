@@ -99,6 +99,11 @@ impl Providing {
             .chain(self.unread.iter().map(String::as_str))
     }
 
+    /// Returns whether another host has claimed a path below the supervisor at `above`.
+    pub(super) fn has_provider_below(&self, above: &str) -> bool {
+        self.paths.keys().any(|path| path != above && is_within(path, above))
+    }
+
     /// Returns whether `path` is a failover group that waits for its dependents to stop.
     pub(super) fn is_leaving(&self, path: &str) -> bool {
         self.leaving.iter().any(|(group, _)| group == path)
