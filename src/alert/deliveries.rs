@@ -16,26 +16,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The deliveries that may still be running. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Deliveries(Arc<Mutex<Vec<Leftovers>>>);
+pub(super) struct Deliveries(Arc<Mutex<Vec<Delivery>>>);
+
+#[derive(Debug)]
+struct Delivery {
+    processes: Leftovers,
+    /// When sendmail exited.
+    began: Instant,
+}
 
 impl Deliveries {
-    pub(super) fn add(&self, delivery: Leftovers) {
-        self.0.locked().push(delivery);
+    pub(super) fn add(&self, processes: Leftovers) {
+        self.0.locked().push(Delivery { processes, began: Instant::now() });
         self.forget_finished();
     }
 
-    /// Returns the number of deliveries that are still running.
-    fn forget_finished(&self) -> usize {
+    /// Returns when the latest of the deliveries that are still running began.
+    fn forget_finished(&self) -> Option<Instant> {
         let mut running = self.0.locked();
-        running.retain(|delivery| !delivery.are_gone());
-        running.len()
+        running.retain(|delivery| !delivery.processes.are_gone());
+        running.last().map(|delivery| delivery.began)
     }
 
-    /// Waits until all deliveries have finished, but no longer than `within`.
+    /// Waits until each delivery has finished, or has run for the time `within`.
+    ///
+    /// The time counts from the start of a delivery, because some leftovers never exit. dma retries
+    /// an unreachable relay for days, and msmtp's password command can start a `gpg-agent`.
     pub(super) async fn wait(&self, within: Duration) {
-        let deadline = Instant::now() + within;
+        let wait_began = Instant::now();
 
-        while self.forget_finished() > 0 {
+        while let Some(began) = self.forget_finished() {
+            let deadline = began + within;
+            if deadline <= wait_began {
+                return;
+            }
             if Instant::now() >= deadline {
                 tracing::warn!(
                     "sendmail is still delivering an alert; it may stay in the mail queue"

@@ -499,6 +499,32 @@ fn the_exit_waits_for_a_delivery_that_sendmail_has_left_running() {
     shutdown.wait().expect("the client exits");
 }
 
+/// It leaves a process that stays, and that creates the file `old` after two seconds.
+const LINGERING_SENDMAIL: &str = r#"#!/bin/sh
+cd "$(dirname "$0")" && cat >queued
+(sleep 2; touch old; while [ -e queued ]; do sleep 0.05; done) >/dev/null 2>&1 &
+"#;
+
+#[test]
+fn the_exit_does_not_wait_for_a_leftover_of_an_old_alert() {
+    let mut bed = Bed::new();
+    let sendmail = bed.path().join("sendmail");
+    write_program(&sendmail, LINGERING_SENDMAIL);
+    bed.settings(&format!(
+        "mail_to = 'o@s'\nsendmail = '{}'\nalert_flush_within = '1s'",
+        sendmail.display()
+    ));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    assert!(bed.client_ok(&["test-alert"]).contains("accepted"));
+    bed.wait("the leftover to be old", |bed| bed.path().join("old").exists());
+
+    bed.client_ok(&["shutdown"]);
+    assert!(bed.wait_for_exit().success());
+    assert!(!bed.output().contains("still delivering"), "{}", bed.output());
+}
+
 #[test]
 fn a_crash_loop_is_critical_while_its_restart_waits_for_a_slow_sibling() {
     let hook = Hook::start();
