@@ -183,6 +183,23 @@ fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
 }
 
 #[test]
+fn a_deploy_is_blamed_for_the_crash_of_a_service_that_was_only_degraded() {
+    let health = "health = { exec = 'test ! -e slow', every = '200ms', misses = 1000 }\n";
+    let tree = format!("{TREE}{health}");
+    let bed = Bed::up(&tree);
+    bed.write("slow", "");
+    bed.wait("web to be degraded", |bed| bed.row("t/web")["condition"] == "degraded");
+    // The request makes the daemon notice the fault, which is too young for a problem.
+    assert_eq!(list(&bed)["problems"], serde_json::json!([]));
+
+    bed.write("tree.toml", &tree.replace("\"sleep 1001\"", "\"false\"\nready.log = \"never\""));
+    assert!(!bed.client(&["apply"]).status.success());
+
+    bed.wait("the advice", |bed| list(bed)["problems"][0]["next_step"] == "woodward rollback t");
+    bed.stop();
+}
+
+#[test]
 fn a_failure_while_an_apply_waits_is_not_blamed_on_the_deploy() {
     let tree = TREE.replace(
         "\"sleep 1000\"",

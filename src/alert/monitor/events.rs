@@ -65,6 +65,8 @@ pub(super) struct EventReader {
     /// Those of the paths that have been started since. Until then, a child runs the
     /// previous revision, for example while the apply waits for it because it is busy.
     deployed: BTreeSet<String>,
+    /// The paths that were degraded before they got those revisions, and have not crashed since.
+    degraded_before: BTreeSet<String>,
     /// The trees of those revisions that have no other revision to go back to.
     without_rollback: BTreeSet<String>,
 }
@@ -102,7 +104,7 @@ impl EventReader {
         let mut below = range_within(&self.services, top).filter(|(path, _)| is_within(path, top));
 
         below.any(|(_, notes)| notes.failure.is_some() || notes.failed_at.is_some_and(is_recent))
-            || tracker.has_trouble_within(top, now)
+            || tracker.troubled_within(top, now).iter().any(|path| tracker.has_failed(path))
     }
 
     /// Notes that an operator has started, restarted or changed `path`.
@@ -140,6 +142,11 @@ impl EventReader {
                 if notes.failure.is_none() {
                     notes.fail(event);
                     tracker.note_failure(now, path);
+
+                    // A failed health check may continue the earlier trouble, but a crash is new.
+                    if kind != EventKind::Sick {
+                        self.degraded_before.remove(path);
+                    }
                 }
             }
             (EventKind::Restart, _) if is_unplanned(event) => {
@@ -233,6 +240,7 @@ impl EventReader {
             EventKind::Restart if !is_unplanned(event) => self.note_repair(path, tracker),
             EventKind::StartedByApply | EventKind::RestartedByApply => {
                 self.deployed.remove(path);
+                self.degraded_before.extend(tracker.troubled_within(path, now));
                 if self.has_failed_before(path, event, now, tracker) {
                     self.changed.remove(path);
                 } else {
@@ -252,6 +260,8 @@ impl EventReader {
                     ..
                 } => {
                     self.deploys.insert(path.clone(), number);
+                    self.degraded_before.retain(|degraded| !is_within(degraded, path));
+                    self.degraded_before.extend(tracker.troubled_within(path, now));
 
                     // The failures of an earlier revision must not pass to this one, which may be
                     // the fix.
@@ -365,7 +375,8 @@ impl EventReader {
         let paths = || ChildPath::new(&finding.culprit).with_ancestors();
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
         let Some((tree, number)) = deploy else { return finding };
-        if !paths().any(|path| self.deployed.contains(path)) {
+        let is_deployed = paths().any(|path| self.deployed.contains(path));
+        if !is_deployed || self.degraded_before.contains(&finding.key()) {
             return finding;
         }
 

@@ -492,17 +492,27 @@ impl Tracker {
         self.problems.get(path).is_some_and(Problem::is_open)
     }
 
-    /// Returns whether something at or below `top` has a fault, or has not outlived its crashes
+    /// Returns the paths at and below `top` that have a fault, or have not outlived their crashes
     /// yet.
-    pub(super) fn has_trouble_within(&self, top: &str, now: u64) -> bool {
-        let mut below = range_within(&self.signs, top).filter(|(key, _)| is_within(key, top));
-
-        below.any(|(key, signs)| {
-            let problem = self.problems.get(key);
+    pub(super) fn troubled_within(&self, top: &str, now: u64) -> Vec<String> {
+        let below = range_within(&self.signs, top).filter(|(key, _)| is_within(key, top));
+        let troubled = below.filter(|(key, signs)| {
+            let problem = self.problems.get(*key);
             signs.active_since.is_some()
                 || signs.crashes.len() > 1 && now < signs.outlived_at()
                 || problem.is_some_and(|problem| problem.is_open() && problem.calm_since.is_none())
-        })
+        });
+
+        troubled.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns whether the trouble at `path` includes a failed run or an outage. Otherwise the
+    /// service is only degraded.
+    pub(super) fn has_failed(&self, path: &str) -> bool {
+        let problem = self.problems.get(path).filter(|problem| problem.is_open());
+
+        self.signs.get(path).is_some_and(|signs| signs.failures > 0)
+            || problem.is_some_and(|it| it.fault.is_failure || it.fault.kind == ProblemKind::Down)
     }
 
     /// Returns the single events with their keys, oldest first.
