@@ -161,11 +161,26 @@ impl Search<'_> {
         self.order
     }
 
-    /// Returns the members of the next round that a stranded service follows, directly or not.
+    /// Returns the members of the next round that a stranded service follows, and that should
+    /// therefore start in this round.
     fn awaited_by_stranded(&self) -> Vec<PathId> {
+        let members = &self.order.members;
+        let awaited = self.followed_in_next_round(self.stranded.clone());
+
+        // A one-shot keeps its turn if a service behind it can keep running only then.
+        let is_left_running = |&it: &usize| members[it].is_postponed && !members[it].is_oneshot;
+        let running = self.behind.all.iter().copied().filter(is_left_running).collect();
+        let kept = self.followed_in_next_round(running);
+
+        let urgent = awaited.iter().filter(|&it| !members[*it].is_oneshot || !kept.contains(it));
+        urgent.map(|&it| members[it].path).collect()
+    }
+
+    /// Returns the members of the next round that one of the `open` members follows, directly or
+    /// not.
+    fn followed_in_next_round(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
         let mut unvisited = self.behind.clone();
-        let mut open = self.stranded.clone();
-        let mut awaited = Vec::new();
+        let mut followed = BTreeSet::new();
         while let Some(position) = open.pop() {
             let member = &self.order.members[position];
             for span in self.engine.spans_before(&self.order, member.path) {
@@ -173,11 +188,11 @@ impl Search<'_> {
                 for other in earlier {
                     unvisited.remove(other);
                     open.push(other);
-                    awaited.push(self.order.members[other].path);
+                    followed.insert(other);
                 }
             }
         }
-        awaited
+        followed
     }
 
     /// Adds the members below a supervisor that keeps running. Returns whether any of them
@@ -461,8 +476,7 @@ impl Search<'_> {
             }
             Work::Along(_) | Work::UnderWay => false,
         };
-        // A one-shot keeps its turn, because the services behind it can keep running only then.
-        let is_urgent = !is_oneshot && self.urgent.contains(&path);
+        let is_urgent = self.urgent.contains(&path);
         let is_behind = is_behind_roll
             || !is_under_way && self.follows(&self.behind, is_oneshot)
             || can_wait && !is_urgent && self.await_starts(path, is_oneshot);

@@ -14,7 +14,8 @@
 //! behind it, is left to the *next round*, which applies the same plan again and takes over the
 //! starts that are still under way. That concerns a child that follows a start without needing it,
 //! and a one-shot that waits for a rolling restart. A service of the first kind is not left behind
-//! if a service that stops in this round would have to wait for it.
+//! if a service that stops in this round would have to wait for it. Neither is such a one-shot,
+//! unless that keeps a service behind it running.
 //!
 //! A start waits only while [something makes progress](crate::ordering::progress) for it, so these
 //! waits cannot deadlock. Nothing is saved, because a new engine [finds](members) the remaining

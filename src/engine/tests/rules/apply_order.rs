@@ -384,6 +384,21 @@ fn a_service_is_not_postponed_if_a_stopped_service_would_wait_for_it() {
 }
 
 #[test]
+fn a_one_shot_is_not_postponed_if_only_a_stopped_service_follows_it() {
+    let children = format!(
+        "supervisor t/app contains_failures order=dependencies; worker t/app/db KEY; \
+         worker t/app/step {MIGRATION} optional_after=db; worker t/proxy KEY after=app; \
+         supervisor t/jobs; worker t/jobs/slow KEY shutdown=60000"
+    );
+    let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
+    "apply of new, proxy exit 0, app/db exit 0".split(", ").for_each(|input| stage.input(input));
+    assert!(stage.take_output().contains("ask jobs/slow"));
+
+    let steps = [("app/db started", "start app/step"), ("app/step exit 0", "start proxy")];
+    play(&mut stage, &steps);
+}
+
+#[test]
 fn a_pool_keeps_all_its_instances_until_its_optional_sibling_is_ready() {
     let children = "worker t/cache KEY; worker t/a KEY pool=1 optional_after=cache; \
          worker t/b KEY pool=1 optional_after=cache";
