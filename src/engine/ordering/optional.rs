@@ -76,10 +76,14 @@ impl Engine {
     /// own.
     fn optional_predecessors(&self, child_index: ChildIndex) -> Vec<PathId> {
         let incident = self.child[child_index].incident;
+        // A start that a new daemon has restored may still have the incident of the boot.
+        let is_queued = self.was_queued_before_apply(child_index);
         let mut found = Vec::new();
         for at in std::iter::successors(Some(child_index), |&below| self.node_of(below).child) {
             let (child, node) = (&self.child[at], self.node_of(at));
-            if node.by_dependencies() && (at == child_index || child.incident != incident) {
+            if node.by_dependencies()
+                && (at == child_index || is_queued || child.incident != incident)
+            {
                 found.extend(
                     child
                         .item

@@ -241,16 +241,17 @@ impl Engine {
     pub(crate) fn starts_in_apply_with(&self, path: PathId, child_index: ChildIndex) -> bool {
         self.find_member(path).is_some_and(|(at, position)| {
             let order = &self.apply_orders[at];
-            let child = &self.child[child_index];
             // The starts that a new daemon has restored keep their earlier incident.
-            let is_queued = |member: &Member| member.was_queued && !self.has_started(member);
-            let is_together = order.incident == child.incident
-                || order
-                    .positions
-                    .get(&child.path)
-                    .is_some_and(|&own| is_queued(&order.members[own]));
+            let is_together = order.incident == self.child[child_index].incident
+                || self.was_queued_before_apply(child_index);
             is_together && order.starts.all.contains(&position)
         })
+    }
+
+    /// Returns whether the apply has taken over a start of this child that has yet to happen.
+    pub(crate) fn was_queued_before_apply(&self, child_index: ChildIndex) -> bool {
+        self.member_at(self.child[child_index].path)
+            .is_some_and(|member| member.was_queued && !self.has_started(member))
     }
 
     /// Keeps the apply from being answered before this child has started.

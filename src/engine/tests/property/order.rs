@@ -125,8 +125,11 @@ fn a_new_daemon_keeps_the_order_of_an_apply() {
     check_order_of_applies(true);
 }
 
+/// In this world, a new daemon restores a one-shot whose group has `optional_after`.
+const RESTORED_IN_OPTIONAL_GROUP: u64 = 3546;
+
 fn check_order_of_applies(kills_daemon: bool) {
-    for seed in seeds() {
+    for seed in seeds().chain([RESTORED_IN_OPTIONAL_GROUP]) {
         let (tree, world, prospects) = apply_in_random_tree(seed, 0, kills_daemon);
         let context = || format!("in world {seed}: {:?}\n{}", world.steps, world.trace);
 
