@@ -116,6 +116,29 @@ fn an_order_without_a_requirement_does_not_become_a_need() {
 }
 
 #[test]
+fn a_service_waits_for_a_start_without_a_timeout_even_through_another_service() {
+    let unit = |after: &str, lines: &str| {
+        format!("[Unit]\nAfter={after}\n[Service]\nExecStart=/bin/sleep 1000\n{lines}\n{ENABLED}")
+    };
+    let (_, tree, report) = import_units(
+        &Bed::new(),
+        &[
+            ("db.service", &unit("", "Type=notify\nTimeoutSec=0")),
+            ("api.service", &unit("db.service", "Type=notify")),
+            ("proxy.service", &unit("api.service", "")),
+        ],
+    );
+
+    for expected in [
+        "id = \"api\"\nafter = [\"db\"]\ncommand",
+        "id = \"proxy\"\nafter = [\"db\"]\noptional_after = [\"api\"]\n",
+    ] {
+        assert!(tree.contains(expected), "{tree}");
+    }
+    assert!(report.contains("only after a successful start of db.service;"), "{report}");
+}
+
+#[test]
 fn an_import_names_what_this_host_lacks() {
     let bed = Bed::new();
     let (code, _, report) =

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::graph::UnitGraph;
-use super::group::Group;
+use super::group::{Group, in_order};
 use super::worker::ServiceImporter;
 use super::{Left, socket, timer};
 use crate::tree::syntax::write::list;
@@ -180,21 +180,37 @@ impl<'g> Activation<'g> {
         }
     }
 
-    /// Returns the part of the order that becomes `after`. The rest becomes `optional_after`.
+    /// Returns the waits that become `after`. The rest of the order becomes `optional_after`.
     ///
-    /// Besides the requirements, that is the order after a one-shot, for which `optional_after`
-    /// would wait only a minute, and the order within a group, on which its strategy relies.
-    pub fn binding_waits(&self, after: &Relation, groups: &[Group]) -> Relation {
+    /// Besides the requirements, that is the order within a group, on which its strategy relies,
+    /// and the order after a one-shot or a service in `untimed`, which has no start timeout.
+    /// `optional_after` would wait only a minute for these, also through another service.
+    pub fn binding_waits(&self, after: &Relation, groups: &[Group], untimed: &Units) -> Relation {
+        let can_be_slow = |at: &usize| self.is_oneshot(*at) || untimed.contains(at);
+
         let mut binding = after.clone();
         for group in groups {
             for late in &group.members {
                 let needed = reachable(&self.needs, [*late]);
                 binding.entry(*late).or_default().retain(|early| {
                     needed.contains(early)
-                        || self.is_oneshot(*early)
+                        || can_be_slow(early)
                         || self.jobs.contains(early)
                         || group.members.contains(early)
                 });
+            }
+        }
+
+        // A job does not run when the tree starts, so it passes no wait on.
+        let mut order = after.clone();
+        order.retain(|at, _| !self.jobs.contains(at));
+        for late in in_order(self.members, after) {
+            let awaited = reachable(&binding, [late]);
+            for early in &reachable(&order, [late]) - &awaited {
+                let starts = self.started.contains(&early) && !self.jobs.contains(&early);
+                if early != late && starts && can_be_slow(&early) {
+                    binding.entry(late).or_default().insert(early);
+                }
             }
         }
         binding
@@ -206,10 +222,11 @@ impl<'g> Activation<'g> {
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
         after: &Relation,
+        binding: &Relation,
         groups: &[Group],
     ) -> Units {
         let hooks = self.convert_steps(services, after, groups);
-        let mut waits = waits_in_tree(&self.binding_waits(after, groups), groups);
+        let mut waits = waits_in_tree(binding, groups);
         for elders in waits.values_mut() {
             elders.retain(|early| !hooks.contains(early) && !self.jobs.contains(early));
         }

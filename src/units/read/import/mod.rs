@@ -244,6 +244,23 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
     found
 }
 
+/// Returns the services whose start has no timeout.
+fn untimed(services: &BTreeMap<usize, ServiceImporter<'_>>, root: &Node) -> BTreeSet<usize> {
+    let is_infinite = |lines: &[(String, String)], key: &str| {
+        let (_, value) = lines.iter().find(|(other, _)| other == key)?;
+        Some(*value == string("infinity"))
+    };
+    let by_default = is_infinite(&root.lines, "defaults.ready.within") == Some(true);
+
+    let mut found = BTreeSet::new();
+    for (at, service) in services {
+        if is_infinite(&service.lines, "ready.within").unwrap_or(by_default) {
+            found.insert(*at);
+        }
+    }
+    found
+}
+
 /// Imports units that woodward did not generate: one root ordered by dependencies, with a
 /// supervisor for each restart group.
 fn import_foreign_units(
@@ -256,7 +273,6 @@ fn import_foreign_units(
     let mut after = group::after(graph, members);
     activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
-    let binding = activation.binding_waits(&after, &groups);
     let names: BTreeMap<usize, String> =
         members.iter().map(|at| (*at, stem(graph, *at))).collect_map();
 
@@ -284,7 +300,8 @@ fn import_foreign_units(
     };
     let mut services: BTreeMap<usize, ServiceImporter<'_>> =
         members.iter().map(convert).collect_map();
-    let hooks = activation.apply(&mut services, &after, &groups);
+    let binding = activation.binding_waits(&after, &groups, &untimed(&services, &root));
+    let hooks = activation.apply(&mut services, &after, &binding, &groups);
     if services.values().any(|service| service.ignores_sigpipe) {
         let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
                     put `env --ignore-signal=PIPE` before its command";
