@@ -482,6 +482,57 @@ fn the_launcher_passes_signals_on_even_to_a_suspended_container() {
     bed.stop();
 }
 
+/// Starts the launcher with these keys, for a Python container that prints its working directory
+/// and the sender of each SIGINT.
+fn launch_reporter(keys: &str) -> Bed {
+    let mut bed = Bed::new();
+    let directory = bed.path().join("ACS_INSTANCE.0/containers/c");
+    fs::create_dir_all(&directory).expect("a directory");
+    fs::write(directory.join("record.json"), r#"["c", "py", "127.0.0.1", 4004]"#).expect("a file");
+    fs::write(directory.join("ready"), "[]").expect("a file");
+
+    bed.write(
+        "container.py",
+        "import os, signal\n\
+         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])\n\
+         print(f'running in {os.getcwd()}.')\n\
+         while True: print(f'SIGINT from {signal.sigwaitinfo([signal.SIGINT]).si_pid}.')\n",
+    );
+    let tree = format!(
+        "id = 't'\n{keys}\n[[child]]\nid = 'c'\nconsole = true\nready.log = 'running'\n\
+         environment.ACS_TMP = '${{dir}}'\n\
+         command = ['{}', 'c', '--', 'python3', '${{dir}}/container.py']",
+        repository("supervisors/acs-scripts/acs-launch").display()
+    );
+    bed.write("t.toml", &tree);
+    bed.run(&["t.toml"]);
+    bed.wait_until_up();
+    bed
+}
+
+#[test]
+fn a_container_keeps_its_working_directory_unless_that_is_the_root() {
+    for (chosen, expected) in [("/usr", "in /usr."), ("/", "/ACS_INSTANCE.0/containers/c.")] {
+        let bed = launch_reporter(&format!("defaults.working_directory = '{chosen}'"));
+        let log = bed.client_ok(&["logs", "c"]);
+        assert!(log.contains(expected), "{log}");
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_python_container_gets_the_ctrl_c_of_its_console_once() {
+    let bed = launch_reporter("");
+    bed.client_ok(&["attach", "c", "--control-keys", "--send", "\x03"]);
+
+    // The terminal's own signal would have arrived before the launcher's.
+    let forwarded = format!("SIGINT from {}.", bed.pid("t/c"));
+    bed.wait("the signal", |bed| bed.client_ok(&["logs", "c"]).contains(&forwarded));
+    let log = bed.client_ok(&["logs", "c"]);
+    assert_eq!(log.matches("SIGINT from").count(), 1, "{log}");
+    bed.stop();
+}
+
 #[test]
 fn a_stop_leaves_nothing_behind_in_the_manager() {
     enter_private_network();
@@ -545,7 +596,8 @@ fn a_container_that_exits_with_0_without_a_shutdown_has_crashed() {
 #[test]
 fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
     enter_private_network();
-    let acs = Acs::up(&shipped_tree(), "127.0.0.1");
+    let layer = "[defaults]\nworking_directory = '${tmp}'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer).boot();
     let path = "acs/containers/aragornContainer";
 
     let container = run(Command::new("pgrep").args([
@@ -557,18 +609,16 @@ fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
     kill(container.trim().parse().expect("a PID"), libc::SIGSEGV);
 
     let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").expect("a core pattern");
-    let place = if pattern.starts_with(['|', '@', '/']) {
-        "core dump"
-    } else {
-        "containers/aragornContainer/"
-    };
+    let directory = acs.file("tmp").display().to_string();
+    let place = if pattern.starts_with(['|', '@', '/']) { "core dump" } else { &directory };
     acs.bed.wait_within(wait::long_timeout(), "the core file", |bed| {
         let events = bed.client_ok(&["events", "acs"]);
         events.contains("SIGSEGV")
             && events.lines().any(|line| line.contains("core dump") && line.contains(place))
     });
     let log = acs.bed.client_ok(&["logs", path]);
-    assert!(log.contains(&format!("(pid {}) was killed by SIGSEGV", container.trim())), "{log}");
+    let line = format!("(pid {}) was killed by SIGSEGV in {directory}", container.trim());
+    assert!(log.contains(&line), "{log}");
     acs.bed.stop();
 }
 
