@@ -119,6 +119,22 @@ fn a_one_shot_is_examined_if_a_running_service_would_wait_for_it() {
 }
 
 #[test]
+fn a_one_shot_that_is_failing_already_blocks_no_apply() {
+    let warm =
+        "[[child]]\nid = 'warm'\nkind = 'oneshot'\nrestart = 'temporary'\ncommand = ['${step}']\n";
+    let web = format!("{WEB}optional_after = ['warm']\nenvironment.STEP = '${{step}}'\n");
+    let bed = start(&format!("order = 'dependencies'\nvars.step = 'true'\n{warm}{web}"));
+    apply(&bed, &["--var", "step=false"], 1);
+    bed.wait("the failure", |bed| bed.state("t/warm") == "parked" && bed.state("t/web") == "up");
+    let pid = bed.pid("t/web");
+
+    let text = apply(&bed, &["--var", "step=bin/two"], 1);
+    assert!(!text.contains("no service was stopped"), "{text}");
+    bed.wait("the restart", |bed| bed.state("t/web") == "up" && bed.pid("t/web") != pid);
+    bed.stop();
+}
+
+#[test]
 fn an_unchanged_builder_that_restarts_with_the_service_may_provide_the_program() {
     let builder = "[[child]]\nid = 'builder'\nready.log = 'built'
         command = ['sh', '-c', 'cp source bin/two; echo built; exec sleep 1000']\n";

@@ -55,6 +55,12 @@ fn is_at_risk(child: &ChildState, restart: &PathForecast) -> bool {
         && (child.wanted != Wanted::Idle || has_new_command())
 }
 
+/// Returns whether a one-shot is failing already. The services that are running do without it, so
+/// it must not block their deploys.
+fn is_failing(one_shot: &ChildState) -> bool {
+    matches!(one_shot.state, State::Parked | State::Backoff)
+}
+
 /// Returns the program that a restart of the service runs, with the variables that one-shots have
 /// written.
 fn program_of(worker: &WorkerPlan) -> Program {
@@ -209,6 +215,7 @@ impl Applier<'_> {
         for (at, worker) in plan.workers.iter().enumerate() {
             let is_examined = if worker.oneshot {
                 one_shots.contains(&*worker.path)
+                    && !view.row(&worker.path).is_some_and(|row| is_failing(&row))
             } else {
                 // The instances of a template may need arguments.
                 let is_known =
