@@ -126,12 +126,24 @@ fn a_service_waits_for_a_start_without_a_timeout_even_through_another_service() 
             ("db.service", &unit("", "Type=notify\nTimeoutSec=0")),
             ("api.service", &unit("db.service", "Type=notify")),
             ("proxy.service", &unit("api.service", "")),
+            ("setup.service", &unit("", "Type=oneshot")),
+            ("worker.service", &unit("setup.service", "")),
+            ("monitor.service", &unit("worker.service", "")),
+            ("viewer.service", &unit("setup.service worker.service", "")),
+            ("prepare.service", "[Service]\nType=oneshot\nExecStart=/bin/true\n"),
+            ("cache.service", &unit("prepare.service\nWants=prepare.service", "Restart=always")),
+            ("shop.service", &unit("cache.service", "")),
         ],
     );
 
     for expected in [
         "id = \"api\"\nafter = [\"db\"]\ncommand",
-        "id = \"proxy\"\nafter = [\"db\"]\noptional_after = [\"api\"]\n",
+        // With `db` in its own `after`, the proxy could not restart while the database is stopped.
+        "id = \"proxy\"\nafter = [\"api\"]\ncommand",
+        "id = \"monitor\"\nafter = [\"worker\"]\ncommand",
+        "id = \"viewer\"\nafter = [\"setup\"]\noptional_after = [\"worker\"]\n",
+        // `prepare` becomes a hook, so the start timeout of `cache` covers it.
+        "id = \"shop\"\noptional_after = [\"cache\"]\n",
     ] {
         assert!(tree.contains(expected), "{tree}");
     }

@@ -185,8 +185,16 @@ impl<'g> Activation<'g> {
     /// Besides the requirements, that is the order within a group, on which its strategy relies,
     /// and the order after a one-shot or a service in `untimed`, which has no start timeout.
     /// `optional_after` would wait only a minute for these, also through another service.
-    pub fn binding_waits(&self, after: &Relation, groups: &[Group], untimed: &Units) -> Relation {
-        let can_be_slow = |at: &usize| self.is_oneshot(*at) || untimed.contains(at);
+    pub fn binding_waits(
+        &self,
+        after: &Relation,
+        groups: &[Group],
+        untimed: &Units,
+        hooks: &Units,
+    ) -> Relation {
+        // A hook counts toward the start timeout of its service.
+        let can_be_slow =
+            |at: &usize| !hooks.contains(at) && (self.is_oneshot(*at) || untimed.contains(at));
 
         let mut binding = after.clone();
         for group in groups {
@@ -204,28 +212,29 @@ impl<'g> Activation<'g> {
         // A job does not run when the tree starts, so it passes no wait on.
         let mut order = after.clone();
         order.retain(|at, _| !self.jobs.contains(at));
+        let slow: Units = (&self.started - &self.jobs).into_iter().filter(can_be_slow).collect();
+
+        // An indirect wait stays indirect. With the slow unit in its own `after`, a service could
+        // not restart while that unit is stopped or has failed.
         for late in in_order(self.members, after) {
-            let awaited = reachable(&binding, [late]);
-            for early in &reachable(&order, [late]) - &awaited {
-                let starts = self.started.contains(&early) && !self.jobs.contains(&early);
-                if early != late && starts && can_be_slow(&early) {
-                    binding.entry(late).or_default().insert(early);
+            let unawaited = &slow - &reachable(&binding, [late]);
+            for &between in order.get(&late).into_iter().flatten() {
+                if !reachable(&order, [between]).is_disjoint(&unawaited) {
+                    binding.entry(late).or_default().insert(between);
                 }
             }
         }
         binding
     }
 
-    /// Adapts the converted services and reports the remaining differences. Returns the one-shots
-    /// that became hooks of another service.
+    /// Adapts the converted services and reports the remaining differences.
     pub fn apply(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
-        after: &Relation,
         binding: &Relation,
         groups: &[Group],
-    ) -> Units {
-        let hooks = self.convert_steps(services, after, groups);
+        hooks: &Units,
+    ) {
         let mut waits = waits_in_tree(binding, groups);
         for elders in waits.values_mut() {
             elders.retain(|early| !hooks.contains(early) && !self.jobs.contains(early));
@@ -255,7 +264,6 @@ impl<'g> Activation<'g> {
                 service.ledger.notes.push(text.to_owned());
             }
         }
-        hooks
     }
 
     /// Returns whether systemd can activate the service more than once without an operator.
@@ -297,8 +305,8 @@ impl<'g> Activation<'g> {
 
     /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of
     /// that service. A hook has the user, environment and limits of its service, so these must
-    /// be equal.
-    fn convert_steps(
+    /// be equal. Returns these one-shots.
+    pub fn convert_steps(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
         after: &Relation,

@@ -300,8 +300,9 @@ fn import_foreign_units(
     };
     let mut services: BTreeMap<usize, ServiceImporter<'_>> =
         members.iter().map(convert).collect_map();
-    let binding = activation.binding_waits(&after, &groups, &untimed(&services, &root));
-    let hooks = activation.apply(&mut services, &after, &binding, &groups);
+    let hooks = activation.convert_steps(&mut services, &after, &groups);
+    let binding = activation.binding_waits(&after, &groups, &untimed(&services, &root), &hooks);
+    activation.apply(&mut services, &binding, &groups, &hooks);
     if services.values().any(|service| service.ignores_sigpipe) {
         let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
                     put `env --ignore-signal=PIPE` before its command";
