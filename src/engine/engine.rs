@@ -233,18 +233,22 @@ impl Engine {
         let result = change(self);
         self.run_supervisors();
         // Followers come first, so that no dependent starts against a run that is about to be
-        // replaced.
+        // replaced. A new round comes last, so that its stops delay no start that is already due.
         while self.advance_followers()
             || self.retry_waiting_dependents()
             || self.begin_second_tries()
             || self.advance_apply_orders()
             || self.advance_optional_waits()
+            || self.begin_next_rounds()
         {
             self.run_supervisors();
         }
         self.retry_returning_followers();
         // The start of a returning follower may have been held back just now.
-        while self.advance_apply_orders() || self.advance_optional_waits() {
+        while self.advance_apply_orders()
+            || self.advance_optional_waits()
+            || self.begin_next_rounds()
+        {
             self.run_supervisors();
         }
         self.reply_to_finished_applies();

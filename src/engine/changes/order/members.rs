@@ -41,7 +41,8 @@ struct Search<'a> {
     /// The running services among those that have to stop in this round, unless a rolling restart
     /// is what they wait for.
     stranded: Vec<usize>,
-    /// The children that must not wait for a later round, because a stranded service follows them.
+    /// The children that must not wait for a later round, because a stranded service follows them
+    /// or their round has already begun.
     urgent: &'a HashSet<PathId>,
     /// The instances in a rolling restart that no one-shot waits for so far.
     rolls: BTreeSet<usize>,
@@ -83,7 +84,9 @@ impl Engine {
         keys: &ApplyToken,
         previous_round: Option<&ApplyOrder>,
     ) -> ApplyOrder {
-        let mut urgent = HashSet::new();
+        let earlier = previous_round.into_iter().flat_map(|round| &round.members);
+        let mut urgent: HashSet<PathId> =
+            earlier.filter(|member| !member.is_behind).map(|member| member.path).collect();
         let mut awaits_guarded_rolls = true;
         loop {
             let search =
@@ -94,8 +97,8 @@ impl Engine {
                 continue;
             }
 
-            // The next round waits for every stop in the tree, which is too long for a service
-            // that is down.
+            // The next round waits on behalf of every postponed child, which is too long for a
+            // service that is down.
             let awaited = search.awaited_by_stranded();
             if awaited.iter().all(|path| urgent.contains(path)) {
                 return search.into_order();
@@ -126,7 +129,9 @@ impl Engine {
             rolling: BTreeSet::new(),
             spared_rolls: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            awaited_stops: BTreeSet::new(),
             ever_awaited: previous_round.map(|it| it.ever_awaited.clone()).unwrap_or_default(),
+            has_previous_round: previous_round.is_some(),
             has_next_round: false,
             waiting: BTreeMap::new(),
             delayed: BTreeSet::new(),
@@ -154,6 +159,7 @@ impl Engine {
 
 impl Search<'_> {
     fn into_order(mut self) -> ApplyOrder {
+        self.order.awaited_stops = self.stops_before_next_round();
         // A postponed service must not wait for a rolling restart, so a later round does that.
         if self.order.awaited.is_empty() {
             self.order.awaited = self.awaited_rolls;
@@ -161,25 +167,45 @@ impl Search<'_> {
         self.order
     }
 
+    /// Returns the stops that can delay a start of the next round, or a start that it follows.
+    fn stops_before_next_round(&self) -> BTreeSet<usize> {
+        let (engine, order) = (self.engine, &self.order);
+        let supervisor_of = |position: usize| engine.paths[order.members[position].path].parent;
+        let followed =
+            self.followed_among(&order.starts, self.behind.all.iter().copied().collect());
+        let supervisors: HashSet<PathId> = followed
+            .union(&self.behind.all)
+            .flat_map(|&position| engine.path_and_ancestors(supervisor_of(position)))
+            .collect();
+
+        // A supervisor waits for the stops of its own children, and of the members that need it.
+        let is_own = |&position: &usize| supervisors.contains(&supervisor_of(position));
+        let mut stops: BTreeSet<usize> = order.stops.all.iter().copied().filter(is_own).collect();
+        for span in supervisors.iter().filter_map(|path| order.later.get(path)).flatten() {
+            stops.extend(order.stops.all.range(span.positions.clone()));
+        }
+        stops
+    }
+
     /// Returns the members of the next round that a stranded service follows, and that should
     /// therefore start in this round.
     fn awaited_by_stranded(&self) -> Vec<PathId> {
         let members = &self.order.members;
-        let awaited = self.followed_in_next_round(self.stranded.clone());
+        let awaited = self.followed_among(&self.behind, self.stranded.clone());
 
         // A one-shot keeps its turn if a service behind it can keep running only then.
         let is_left_running = |&it: &usize| members[it].is_postponed && !members[it].is_oneshot;
         let running = self.behind.all.iter().copied().filter(is_left_running).collect();
-        let kept = self.followed_in_next_round(running);
+        let kept = self.followed_among(&self.behind, running);
 
         let urgent = awaited.iter().filter(|&it| !members[*it].is_oneshot || !kept.contains(it));
         urgent.map(|&it| members[it].path).collect()
     }
 
-    /// Returns the members of the next round that one of the `open` members follows, directly or
-    /// not.
-    fn followed_in_next_round(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
-        let mut unvisited = self.behind.clone();
+    /// Returns the `candidates` that one of the `open` members follows, directly or through other
+    /// candidates.
+    fn followed_among(&self, candidates: &Pending, mut open: Vec<usize>) -> BTreeSet<usize> {
+        let mut unvisited = candidates.clone();
         let mut followed = BTreeSet::new();
         while let Some(position) = open.pop() {
             let member = &self.order.members[position];

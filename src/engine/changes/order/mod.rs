@@ -17,6 +17,9 @@
 //! if a service that stops in this round would have to wait for it. Neither is such a one-shot,
 //! unless that keeps a service behind it running.
 //!
+//! The next round waits only for the stops that could delay it. A supervisor that is still
+//! stopping other children takes its new part afterwards.
+//!
 //! A start waits only while [something makes progress](crate::ordering::progress) for it, so these
 //! waits cannot deadlock. Nothing is saved, because a new engine [finds](members) the remaining
 //! work from the keys and trials.
@@ -63,9 +66,12 @@ pub(crate) struct ApplyOrder {
     spared_rolls: BTreeSet<usize>,
     /// The members whose start, or else whose rolling restart, ends this round.
     awaited: BTreeSet<usize>,
+    /// The members whose stop the next round also waits for, because it could delay a start there.
+    awaited_stops: BTreeSet<usize>,
     /// The members that this round or an earlier one has waited for. No later round waits for them
     /// again.
     ever_awaited: HashSet<PathId>,
+    has_previous_round: bool,
     has_next_round: bool,
     waiting: BTreeMap<Obstacle, BTreeSet<usize>>,
     /// The members that have had to wait, and have not started yet.
@@ -391,6 +397,7 @@ impl Engine {
         let order = &mut self.apply_orders[at];
         if !child.state.is_live() {
             order.stops.remove(position);
+            order.awaited_stops.remove(&position);
         }
         if has_started {
             order.members[position].obstacle = None;
@@ -431,6 +438,16 @@ impl Engine {
     }
 
     fn must_hold_part(&self, order: &ApplyOrder, supervisor: PathId) -> bool {
+        // A new part would cancel the stops that have not begun, and count the restarts again.
+        let is_stopping_children =
+            self.node_at(supervisor).is_some_and(|it| self.nodes[it].pending_swap().is_some());
+        if order.has_previous_round
+            && is_stopping_children
+            && self.path_and_ancestors(supervisor).any(|at| at == order.root)
+        {
+            return true;
+        }
+
         // A supervisor that restarts as a whole would otherwise restart its children twice.
         let restarts_whole = |&position: &usize| {
             let member = &order.members[position];
@@ -455,8 +472,8 @@ impl Engine {
         followers.any(|&position| self.has_yet_to_stop(&order.members[position]))
     }
 
-    /// Leaves the part of a supervisor in its mailbox while children that follow it have to stop.
-    /// Returns whether it did.
+    /// Leaves the part of a supervisor in its mailbox while children that follow it have to stop,
+    /// or while it finishes the stops of an earlier round. Returns whether it did.
     pub(crate) fn hold_part(&mut self, node_index: NodeIndex) -> bool {
         let node = &self.nodes[node_index];
         if self.apply_orders.is_empty() || !node.mail.iter().any(|msg| matches!(msg, Msg::Apply(_)))
@@ -539,21 +556,31 @@ impl Engine {
 
             let order = &self.apply_orders[at];
             let is_pending = !order.starts.all.is_empty() || !order.second_tries.is_empty();
-            // A new part would cancel the stops that have not begun.
-            if order.is_next_round_due()
-                && !self.has_stops_left(order)
-                && !self.is_replacing_instance(order)
+            if !is_pending && !order.is_delaying() && !self.has_stops_left(order, &order.stops.all)
             {
-                self.begin_next_round(root);
-            } else if !is_pending && !order.is_delaying() && !self.has_stops_left(order) {
                 self.take_apply_order(root);
             }
         }
         !self.runnable.is_empty()
     }
 
-    fn has_stops_left(&self, order: &ApplyOrder) -> bool {
-        order.stops.all.iter().any(|&position| self.has_yet_to_stop(&order.members[position]))
+    /// Begins the rounds that have nothing left to wait for. Returns whether a supervisor has work
+    /// to do.
+    pub(crate) fn begin_next_rounds(&mut self) -> bool {
+        for at in (0..self.apply_orders.len()).rev() {
+            let order = &self.apply_orders[at];
+            if order.is_next_round_due()
+                && !self.has_stops_left(order, &order.awaited_stops)
+                && !self.is_replacing_instance(order)
+            {
+                self.begin_next_round(order.root);
+            }
+        }
+        !self.runnable.is_empty()
+    }
+
+    fn has_stops_left(&self, order: &ApplyOrder, stops: &BTreeSet<usize>) -> bool {
+        stops.iter().any(|&position| self.has_yet_to_stop(&order.members[position]))
     }
 
     /// Returns whether a rolling restart has stopped an instance that is on its way back.

@@ -398,6 +398,58 @@ fn a_one_shot_is_not_postponed_if_only_a_stopped_service_follows_it() {
     play(&mut stage, &steps);
 }
 
+/// An application whose migration is postponed until the cache is ready.
+fn application_behind_cache(rest: &str) -> String {
+    format!(
+        "worker t/cache KEY; supervisor t/app contains_failures optional_after=cache; \
+         worker t/app/step {MIGRATION}; worker t/app/web KEY; {rest}"
+    )
+}
+
+#[test]
+fn a_stopped_service_does_not_wait_for_the_stops_of_an_unrelated_group() {
+    let children = application_behind_cache(
+        "worker t/app/queue KEY; supervisor t/jobs; \
+         worker t/jobs/a KEY shutdown=60000; worker t/jobs/b KEY shutdown=60000",
+    );
+    let steps = [
+        (
+            "apply of new, cache exit 0",
+            "ask cache 5000, start cache, ask app/queue 5000, ask jobs/b 60000",
+        ),
+        ("app/queue exit 0, cache started", "ask app/web 5000"),
+        ("app/web exit 0", "start app/step"),
+        ("app/step exit 0, app/web started", "start app/web, start app/queue"),
+        ("app/queue started, jobs/b exit 0", "ask jobs/a 60000"),
+        ("jobs/a exit 0, jobs/a started", "start jobs/a, start jobs/b"),
+        ("jobs/b started", "reply ok"),
+    ];
+    check(GRAPH, &children, "boot, app/step exit 0, app/queue guarded", &steps);
+}
+
+#[test]
+fn a_postponed_service_keeps_running_during_a_stop_that_would_delay_its_start() {
+    let children = application_behind_cache("worker t/app/queue KEY shutdown=60000");
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache, ask app/queue 60000"),
+        ("cache started", ""),
+        ("app/queue exit 0", "ask app/web 5000"),
+    ];
+    check(GRAPH, &children, "boot, app/step exit 0, app/queue guarded", &steps);
+}
+
+#[test]
+fn a_stopped_service_starts_before_a_postponed_sibling_stops() {
+    let children = "worker t/cache KEY; supervisor t/app contains_failures optional_after=cache; \
+         worker t/app/queue KEY; worker t/app/slow KEY shutdown=60000";
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache, ask app/queue 5000"),
+        ("app/queue exit 0, cache started", "start app/queue"),
+        ("app/queue started", "ask app/slow 60000"),
+    ];
+    check(GRAPH, children, "boot, app/queue guarded", &steps);
+}
+
 #[test]
 fn a_pool_keeps_all_its_instances_until_its_optional_sibling_is_ready() {
     let children = "worker t/cache KEY; worker t/a KEY pool=1 optional_after=cache; \
