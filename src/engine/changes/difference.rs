@@ -1,6 +1,7 @@
 //! Compares the running tree with a new plan. An apply and its preview use the same comparison.
 
 use super::apply::{ApplyPart, ApplyToken};
+use super::trial::Trial;
 use crate::Engine;
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Apply, Gen, Key, PathId};
@@ -72,9 +73,19 @@ impl Engine {
         node_index: NodeIndex,
         part: &ApplyPart,
     ) -> Difference {
-        self.compare(node_index, &part.sup, &part.token, &|child_index| {
-            self.is_postponed(child_index)
-        })
+        let (new, keys) = (&part.sup, &part.token);
+        let mut difference = self.compare(node_index, new, keys, &|it| self.is_postponed(it));
+
+        // A step that has already run is skipped only once. If a postponed sibling is going to
+        // restart it, it has to wait for that round.
+        let has_run = |it: &ChildIndex| self.child[*it].history.trial == Trial::AlreadyRun;
+        if difference.changed.iter().any(has_run) {
+            let later = self.compare(node_index, new, keys, &|it| !self.is_postponed(it));
+            let steps: Vec<ChildIndex> =
+                later.along.into_iter().map(|(it, _)| it).filter(has_run).collect();
+            difference.changed.retain(|it| !steps.contains(it));
+        }
+        difference
     }
 
     fn compare(

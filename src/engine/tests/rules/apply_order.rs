@@ -482,6 +482,23 @@ fn a_step_that_has_run_holds_nothing_back() {
 }
 
 #[test]
+fn a_step_that_has_run_does_not_run_again_with_a_postponed_sibling() {
+    let children = format!(
+        "supervisor t/g; worker t/g/m {MIGRATION}; supervisor t/app strategy=rest_for_one; \
+         worker t/app/db KEY; worker t/app/step {MIGRATION}"
+    );
+    let mut stage = check("", &children, "boot, g/m exit 0, app/step exit 0", &[]);
+    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+
+    let steps = [
+        ("apply of new", "start g/m"),
+        ("g/m exit 0", "ask app/db 5000"),
+        ("app/db exit 0, app/db started", "start app/db, reply ok"),
+    ];
+    play(&mut stage, &steps);
+}
+
+#[test]
 fn a_service_waits_for_the_dependency_of_a_step_that_has_run() {
     let children = format!("worker t/db KEY; {STEP} after=db; worker t/web KEY after=step");
     let mut stage = check(GRAPH, &children, "boot, step exit 0", &[]);
