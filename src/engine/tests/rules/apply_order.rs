@@ -16,8 +16,7 @@ fn tree(root: &str, children: &str, key: &str) -> String {
 fn check(root: &str, children: &str, boot: &str, steps: &[(&str, &str)]) -> ScriptRunner {
     let mut stage = ScriptRunner::new(&tree(root, children, ""));
     stage.add_plan("new", &tree(root, children, "key=1"));
-    boot.split(", ").for_each(|input| stage.input(input));
-    stage.take_output();
+    output_after(&mut stage, boot);
 
     play(&mut stage, steps);
     stage
@@ -26,9 +25,17 @@ fn check(root: &str, children: &str, boot: &str, steps: &[(&str, &str)]) -> Scri
 #[track_caller]
 fn play(stage: &mut ScriptRunner, steps: &[(&str, &str)]) {
     for (inputs, expected) in steps {
-        inputs.split(", ").for_each(|input| stage.input(input));
-        assert_eq!(stage.take_output(), *expected, "after {inputs}");
+        assert_eq!(output_after(stage, inputs), *expected, "after {inputs}");
     }
+}
+
+/// Gives the engine a comma-separated list of inputs, and returns its output.
+#[track_caller]
+fn output_after(stage: &mut ScriptRunner, inputs: &str) -> String {
+    for input in inputs.split(", ") {
+        stage.input(input);
+    }
+    stage.take_output()
 }
 
 const GRAPH: &str = "order=dependencies";
@@ -377,8 +384,7 @@ fn a_service_is_not_postponed_if_a_stopped_service_would_wait_for_it() {
          supervisor t/jobs; worker t/jobs/slow KEY shutdown=60000";
     let mut stage = check(GRAPH, children, "boot", &[]);
     let inputs = "apply of new, proxy exit 0, app/web exit 0, app/cache exit 0";
-    inputs.split(", ").for_each(|input| stage.input(input));
-    assert!(stage.take_output().contains("ask jobs/slow"));
+    assert!(output_after(&mut stage, inputs).contains("ask jobs/slow"));
 
     play(&mut stage, &[("app/cache started", "start app/web"), ("app/web started", "start proxy")]);
 }
@@ -391,8 +397,8 @@ fn a_one_shot_is_not_postponed_if_only_a_stopped_service_follows_it() {
          supervisor t/jobs; worker t/jobs/slow KEY shutdown=60000"
     );
     let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
-    "apply of new, proxy exit 0, app/db exit 0".split(", ").for_each(|input| stage.input(input));
-    assert!(stage.take_output().contains("ask jobs/slow"));
+    let inputs = "apply of new, proxy exit 0, app/db exit 0";
+    assert!(output_after(&mut stage, inputs).contains("ask jobs/slow"));
 
     let steps = [("app/db started", "start app/step"), ("app/step exit 0", "start proxy")];
     play(&mut stage, &steps);
