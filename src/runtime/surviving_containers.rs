@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{Handle, command};
-use crate::os::process::started_containers::{StartedContainer, is_no_such_container};
+use crate::os::process::started_containers::StartedContainer;
 use crate::os::{ExitStatus, Program};
 
 /// How long the engine may take for one query.
@@ -28,7 +28,7 @@ impl Handle {
                 continue;
             }
 
-            match self.is_container_running(&container.name).await {
+            match self.is_container_running(&container).await {
                 Some(true) => survivors.push(container),
                 Some(false) => {
                     // A record that remains only makes the next stop repeat the query.
@@ -43,23 +43,19 @@ impl Handle {
         survivors
     }
 
-    /// Returns whether a container with this name runs, or `None` if the engine does not answer.
-    async fn is_container_running(&self, name: &str) -> Option<bool> {
+    /// Returns whether the container runs, or `None` if the engine does not answer.
+    async fn is_container_running(&self, container: &StartedContainer) -> Option<bool> {
         // Several stops can query at the same time, and each query needs its own name.
         static QUERIES: AtomicU64 = AtomicU64::new(0);
         let path = format!("+container-{}", QUERIES.fetch_add(1, Ordering::Relaxed));
 
-        let query = ["docker", "container", "inspect", "--format={{.State.Running}}", "--", name];
-        let program = Program::plain(&path, query.map(str::to_owned).to_vec());
+        let program = Program::plain(&path, container.listing_command());
         let answer = command::run_program(&self.os, program, Vec::new(), Vec::new(), QUERY_TIMEOUT)
             .await
             .ok()?;
 
         if answer.status == ExitStatus::Code(0) {
-            // The output also has the client's warnings.
-            answer.output.lines().find_map(|line| line.parse().ok())
-        } else if is_no_such_container(&answer.output) {
-            Some(false)
+            Some(container.is_listed_in(&answer.output))
         } else {
             None
         }

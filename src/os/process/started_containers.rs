@@ -54,6 +54,25 @@ impl StartedContainer {
         self.may_be_running().then_some(process)
     }
 
+    /// Returns a command that lists this container if it runs. Unlike `docker inspect`, the command
+    /// fails only if the engine does not answer, and not if the container has been removed.
+    pub(crate) fn listing_command(&self) -> Vec<String> {
+        // The filter is a regular expression, and some engines match it with a leading slash.
+        let filter = format!("--filter=name=^/?{}$", self.listed_name().replace('.', "[.]"));
+        ["docker", "ps", "--format={{.Names}}", &filter].map(str::to_owned).to_vec()
+    }
+
+    /// Returns whether the output of [`Self::listing_command`] has this container. The output may
+    /// also have the client's warnings.
+    pub(crate) fn is_listed_in(&self, output: &str) -> bool {
+        output.lines().any(|line| line == self.listed_name())
+    }
+
+    /// Docker accepts a name with a leading slash, but lists the container without it.
+    fn listed_name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
     /// Returns the clause with which a stop reports this container.
     pub(crate) fn describe(&self) -> String {
         format!(
@@ -69,11 +88,6 @@ pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
         "when the Docker Engine answers again, run docker stop {}",
         names.collect::<Vec<_>>().join(" ")
     )
-}
-
-/// Returns whether an error of docker is the engine's answer that the container does not exist.
-pub(crate) fn is_no_such_container(error: &str) -> bool {
-    error.to_lowercase().contains("no such container")
 }
 
 /// The directory with a file for each started container.
@@ -138,4 +152,21 @@ impl StartedContainers {
 
 fn read(file: &Path) -> Option<StartedContainer> {
     serde_json::from_slice(&fs::read(file).ok()?).ok().filter(StartedContainer::may_be_running)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_must_have_the_whole_name_without_its_leading_slash() {
+        for name in ["t.db", "/t.db"] {
+            let container = StartedContainer::new("t/db".to_owned(), name.to_owned(), None);
+
+            assert!(container.listing_command().contains(&"--filter=name=^/?t[.]db$".to_owned()));
+            assert!(container.is_listed_in("WARNING: cannot read config.json\nt.db\n"));
+            assert!(!container.is_listed_in("t.db2\n"));
+            assert!(!container.is_listed_in(""));
+        }
+    }
 }

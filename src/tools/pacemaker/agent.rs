@@ -35,7 +35,7 @@ use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::daemon::trees::literal_tree_id;
 use crate::daemon::trees::{self, Trees};
-use crate::os::process::started_containers::{StartedContainers, is_no_such_container};
+use crate::os::process::started_containers::{StartedContainer, StartedContainers};
 use crate::os::{clock, sidecar};
 use crate::plan::Plan;
 use crate::record::analysis::condition::{Condition, Report, Status};
@@ -591,19 +591,13 @@ impl Agent {
 /// before this action. Fails if one of them may still be running.
 fn kill_containers(containers: &StartedContainers) -> Outcome {
     for container in containers.all() {
-        let command = ["docker", "stop", "-t", "0", container.name.as_str()].map(str::to_owned);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
             runtime.map_err(|error| (OcfCode::Generic, format!("cannot run docker: {error}")))?;
 
-        let answer = runtime.block_on(async {
-            tokio::time::timeout(DOCKER_TIMEOUT, sidecar::asked(&command)).await
+        let is_gone = runtime.block_on(async {
+            tokio::time::timeout(DOCKER_TIMEOUT, kill_container(&container)).await.unwrap_or(false)
         });
-        let is_gone = match answer {
-            Ok(Ok(_)) => true,
-            Ok(Err(why)) => is_no_such_container(&why),
-            Err(_) => false,
-        };
         if is_gone {
             // A record that remains only makes the next stop repeat the command.
             let _ = containers.remove(&container.name);
@@ -612,6 +606,20 @@ fn kill_containers(containers: &StartedContainers) -> Outcome {
         }
     }
     Ok(())
+}
+
+/// Kills a container, and returns whether the engine has confirmed that it does not run.
+async fn kill_container(container: &StartedContainer) -> bool {
+    let command = ["docker", "stop", "-t", "0", container.name.as_str()].map(str::to_owned);
+    if sidecar::asked(&command).await.is_ok() {
+        return true;
+    }
+
+    // The stop also fails for a container that has been removed.
+    match sidecar::asked(&container.listing_command()).await {
+        Ok(output) => !container.is_listed_in(&output),
+        Err(_) => false,
+    }
 }
 
 /// Maps the conditions of a running tree to the result of `monitor`. The result is at worst
