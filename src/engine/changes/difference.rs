@@ -73,19 +73,27 @@ impl Engine {
         node_index: NodeIndex,
         part: &ApplyPart,
     ) -> Difference {
-        let (new, keys) = (&part.sup, &part.token);
-        let mut difference = self.compare(node_index, new, keys, &|it| self.is_postponed(it));
+        self.compare(node_index, &part.sup, &part.token, &|child_index| {
+            self.is_postponed(child_index)
+        })
+    }
 
-        // A step that has already run is skipped only once. If a postponed sibling is going to
-        // restart it, it has to wait for that round.
-        let has_run = |it: &ChildIndex| self.child[*it].history.trial == Trial::AlreadyRun;
-        if difference.changed.iter().any(has_run) {
-            let later = self.compare(node_index, new, keys, &|it| !self.is_postponed(it));
-            let steps: Vec<ChildIndex> =
-                later.along.into_iter().map(|(it, _)| it).filter(has_run).collect();
-            difference.changed.retain(|it| !steps.contains(it));
+    /// Returns those of the `changed` children that restart with a step that has already run.
+    pub(super) fn restarted_by_early_steps(
+        &self,
+        node_index: NodeIndex,
+        new: &SupervisorSpec,
+        keys: &ApplyToken,
+        changed: &[ChildIndex],
+    ) -> Vec<ChildIndex> {
+        let has_run = |it: ChildIndex| self.child[it].history.trial == Trial::AlreadyRun;
+        if !changed.iter().copied().any(has_run) {
+            return Vec::new();
         }
-        difference
+
+        let along = self.compare(node_index, new, keys, &|it| !has_run(it)).along;
+        let restarted: HashSet<ChildIndex> = along.into_iter().map(|(it, _)| it).collect();
+        changed.iter().copied().filter(|it| restarted.contains(it)).collect()
     }
 
     fn compare(

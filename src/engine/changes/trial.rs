@@ -212,9 +212,15 @@ impl Engine {
     /// skipped.
     pub(crate) fn begin_trial(&mut self, child_index: ChildIndex) -> bool {
         let is_exempt = self.is_exempt_from_trials(self.child[child_index].path);
+        let child = &self.child[child_index];
+        let has_run =
+            child.history.trial == Trial::AlreadyRun || self.repeats_skipped_step(child_index);
+        let skip = has_run && child.worker().is_some_and(|worker| worker.oneshot);
+        if skip {
+            self.note_skip_in_apply(child_index);
+        }
+
         let child = &mut self.child[child_index];
-        let skip = child.history.trial == Trial::AlreadyRun
-            && child.worker().is_some_and(|worker| worker.oneshot);
         child.history.trial = match child.history.trial {
             _ if skip || child.is_supervisor() => Trial::None,
             // The failure of a service on another host says nothing about the release that was

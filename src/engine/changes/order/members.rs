@@ -131,6 +131,7 @@ impl Engine {
             awaited: BTreeSet::new(),
             awaited_stops: BTreeSet::new(),
             ever_awaited: previous_round.map(|it| it.ever_awaited.clone()).unwrap_or_default(),
+            skipped: previous_round.map(|it| it.skipped.clone()).unwrap_or_default(),
             has_previous_round: previous_round.is_some(),
             has_next_round: false,
             waiting: BTreeMap::new(),
@@ -297,6 +298,11 @@ impl Search<'_> {
         let guarded =
             difference.along.iter().copied().chain(alone).filter(|&(it, _)| self.is_guarded(it));
         work.extend(guarded.map(|(_, changed)| (changed, Work::Due)));
+
+        // A step that has already run is never postponed, so neither is a sibling that it restarts.
+        let with_step =
+            engine.restarted_by_early_steps(node_index, new, self.keys, &difference.changed);
+        work.extend(with_step.into_iter().map(|it| (it, Work::Due)));
 
         work.extend(rolling.into_iter().map(|it| (it, Work::Rolling)));
         work

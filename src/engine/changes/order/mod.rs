@@ -71,6 +71,8 @@ pub(crate) struct ApplyOrder {
     /// The members that this round or an earlier one has waited for. No later round waits for them
     /// again.
     ever_awaited: HashSet<PathId>,
+    /// The steps that this round or an earlier one has skipped, because they ran before the apply.
+    skipped: HashSet<PathId>,
     has_previous_round: bool,
     has_next_round: bool,
     waiting: BTreeMap<Obstacle, BTreeSet<usize>>,
@@ -265,6 +267,25 @@ impl Engine {
         if let Some((at, position)) = self.find_member(self.child[child_index].path) {
             self.apply_orders[at].delayed.insert(position);
         }
+    }
+
+    /// Notes that the start of a step was skipped, so that a later round does not run the step
+    /// when it restarts a sibling.
+    pub(super) fn note_skip_in_apply(&mut self, child_index: ChildIndex) {
+        let path = self.child[child_index].path;
+        let is_above =
+            |order: &ApplyOrder| self.path_and_ancestors(path).any(|it| it == order.root);
+        if let Some(at) = self.apply_orders.iter().position(is_above) {
+            self.apply_orders[at].skipped.insert(path);
+        }
+    }
+
+    /// Returns whether the apply is starting a step again that it has skipped before.
+    pub(super) fn repeats_skipped_step(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        child.history.trial == Trial::Next
+            && !child.history.trial_by_operator
+            && self.apply_orders.iter().any(|order| order.skipped.contains(&child.path))
     }
 
     /// Returns whether the apply starts this child in its next round.
@@ -678,7 +699,7 @@ impl Engine {
 
         self.current_incident = order.incident;
         let next = self.plan_round(child_index, &token, Some(&order));
-        if next.is_needed() || !order.starts.all.is_empty() {
+        if next.is_needed() || !order.starts.all.is_empty() || !order.skipped.is_empty() {
             self.follow_order(next);
         }
         self.post_apply_part(child_index, &token);

@@ -504,6 +504,60 @@ fn a_step_that_has_run_does_not_run_again_with_a_postponed_sibling() {
     play(&mut stage, &steps);
 }
 
+/// Plays an apply that adds a step behind a postponed database, until the database is stopping. The
+/// step has run before the apply.
+fn apply_with_new_early_step() -> ScriptRunner {
+    let before = "worker t/cache KEY; supervisor t/app strategy=rest_for_one optional_after=cache; \
+         worker t/app/db KEY";
+    let mut stage = check(GRAPH, before, "boot", &[]);
+    let after = format!("{before}; worker t/app/step {MIGRATION}");
+    stage.add_plan("new", &tree(GRAPH, &after, "key=1"));
+    stage.add_plan("newer", &tree(GRAPH, &after, "key=2"));
+    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache"),
+        ("cache started", "ask app/db 5000"),
+    ];
+    play(&mut stage, &steps);
+    stage
+}
+
+#[test]
+fn a_new_step_that_has_run_does_not_run_again_with_a_postponed_sibling() {
+    let steps = [("app/db exit 0, app/db started", "start app/db, reply ok")];
+    play(&mut apply_with_new_early_step(), &steps);
+}
+
+#[test]
+fn a_skipped_step_still_runs_for_an_operator_and_for_a_later_apply() {
+    let restart = "app/db exit 0, app/step: restart, app/db started";
+    let later_apply = "app/db exit 0, apply of newer, app/db started, app/db exit 0, \
+         cache exit 0, cache started, app/db started";
+    for inputs in [restart, later_apply] {
+        let output = output_after(&mut apply_with_new_early_step(), inputs);
+        assert!(output.contains("start app/step"), "after {inputs}: {output}");
+    }
+}
+
+#[test]
+fn a_service_that_restarts_with_a_step_that_has_run_does_not_wait_for_an_unrelated_start() {
+    let groups =
+        [("strategy=rest_for_one", ""), ("order=dependencies", "after=step restart_with=step")];
+    for (group, web) in groups {
+        let children = format!(
+            "worker t/cache KEY; supervisor t/app {group} optional_after=cache; \
+             worker t/app/step {MIGRATION}; worker t/app/web KEY {web}; \
+             worker t/search KEY; worker t/front KEY optional_after=search"
+        );
+        let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
+        stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+
+        output_after(&mut stage, "apply of new, search exit 0, cache exit 0, app/web exit 0");
+        play(&mut stage, &[("cache started", "start app/web")]);
+    }
+}
+
 #[test]
 fn a_service_waits_for_the_dependency_of_a_step_that_has_run() {
     let children = format!("worker t/db KEY; {STEP} after=db; worker t/web KEY after=step");
