@@ -73,9 +73,20 @@ impl Engine {
         node_index: NodeIndex,
         part: &ApplyPart,
     ) -> Difference {
-        self.compare(node_index, &part.sup, &part.token, &|child_index| {
-            self.is_postponed(child_index)
-        })
+        let (new, keys) = (&part.sup, &part.token);
+        let mut difference = self.compare(node_index, new, keys, &|it| self.is_postponed(it));
+
+        // A step that has already run waits for the round of a postponed sibling that restarts it.
+        // Its saved trial then still skips it if a new daemon or another apply takes over.
+        if difference.changed.iter().any(|&it| self.has_already_run(it)) {
+            let later = self.compare(node_index, new, keys, &|it| !self.is_postponed(it));
+            let restarted_later: HashSet<ChildIndex> =
+                later.along.into_iter().map(|(it, _)| it).collect();
+            difference
+                .changed
+                .retain(|it| !(self.has_already_run(*it) && restarted_later.contains(it)));
+        }
+        difference
     }
 
     /// Returns those of the `changed` children that restart with a step that has already run.
@@ -86,14 +97,17 @@ impl Engine {
         keys: &ApplyToken,
         changed: &[ChildIndex],
     ) -> Vec<ChildIndex> {
-        let has_run = |it: ChildIndex| self.child[it].history.trial == Trial::AlreadyRun;
-        if !changed.iter().copied().any(has_run) {
+        if !changed.iter().any(|&it| self.has_already_run(it)) {
             return Vec::new();
         }
 
-        let along = self.compare(node_index, new, keys, &|it| !has_run(it)).along;
+        let along = self.compare(node_index, new, keys, &|it| !self.has_already_run(it)).along;
         let restarted: HashSet<ChildIndex> = along.into_iter().map(|(it, _)| it).collect();
         changed.iter().copied().filter(|it| restarted.contains(it)).collect()
+    }
+
+    fn has_already_run(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].history.trial == Trial::AlreadyRun
     }
 
     fn compare(

@@ -299,7 +299,7 @@ impl Search<'_> {
             difference.along.iter().copied().chain(alone).filter(|&(it, _)| self.is_guarded(it));
         work.extend(guarded.map(|(_, changed)| (changed, Work::Due)));
 
-        // A step that has already run is never postponed, so neither is a sibling that it restarts.
+        // A step that has already run is not a member, but it restarts these siblings in this round.
         let with_step =
             engine.restarted_by_early_steps(node_index, new, self.keys, &difference.changed);
         work.extend(with_step.into_iter().map(|it| (it, Work::Due)));

@@ -270,7 +270,8 @@ impl Engine {
     }
 
     /// Notes that the start of a step was skipped, so that a later round does not run the step
-    /// when it restarts a sibling.
+    /// when it restarts a sibling. That concerns a step that cannot wait for that round, because it
+    /// is new or also restarts with a sibling in this round.
     pub(super) fn note_skip_in_apply(&mut self, child_index: ChildIndex) {
         let path = self.child[child_index].path;
         let is_above =

@@ -504,6 +504,22 @@ fn a_step_that_has_run_does_not_run_again_with_a_postponed_sibling() {
     play(&mut stage, &steps);
 }
 
+#[test]
+fn a_step_that_has_run_does_not_run_again_in_an_apply_that_takes_over() {
+    let children = format!(
+        "worker t/cache KEY; supervisor t/app strategy=rest_for_one optional_after=cache; \
+         worker t/app/db KEY; worker t/app/step {MIGRATION}; \
+         worker t/search KEY; worker t/front KEY optional_after=search"
+    );
+    let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
+    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+
+    let inputs = "apply of new, search exit 0, cache exit 0, cache started, apply of new, \
+         search started, front exit 0, front started, app/db exit 0, app/db started";
+    let output = output_after(&mut stage, inputs);
+    assert!(!output.contains("start app/step") && output.ends_with("reply ok"), "{output}");
+}
+
 /// Plays an apply that adds a step behind a postponed database, until the database is stopping. The
 /// step has run before the apply.
 fn apply_with_new_early_step() -> ScriptRunner {
