@@ -391,6 +391,34 @@ async fn kill_terminates_all_processes_of_a_generation() {
 }
 
 #[tokio::test]
+async fn a_helper_that_is_requested_as_the_main_process_exits_is_killed() {
+    let bed = Arc::new(bed().await);
+
+    // In most rounds, the keeper starts the helper only after the generation was found empty.
+    for generation in 1..=20 {
+        let (sender, mut requested) = mpsc::unbounded_channel();
+        let weak = Arc::downgrade(&bed);
+        bed.launch_as(program("t/a", &["true"]), generation, |launch| {
+            launch.sink = Box::new(move |event| {
+                if let (ProcessEvent::Exited(_), Some(bed)) = (event, weak.upgrade()) {
+                    let probe = program("t/a", &["sleep", "1000"]);
+                    let as_helper = |launch: &mut Launch| launch.role = Role::Helper(1);
+                    let _ = sender.send(bed.launch_as(probe, generation, as_helper));
+                }
+            });
+        });
+
+        let mut helper = requested.recv().await.expect("the main process exits");
+        match helper.next().await {
+            ProcessEvent::Started { .. } => {
+                assert_eq!(helper.exited().await, ExitStatus::Signal(libc::SIGKILL))
+            }
+            other => assert!(matches!(other, ProcessEvent::Failed(_)), "{other:?}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_leftovers_of_a_helper_can_be_cleared() {
     let bed = bed().await;
     let hook = program("t/a", &["sh", "-c", "setsid sleep 1000 & exit 4"]);

@@ -84,12 +84,15 @@ fn running_helpers(table: &Table, path: &str, generation: u64) -> Vec<i32> {
     own.filter(|place| place.stage == SlotState::Running).map(|place| place.pid).collect()
 }
 
-/// Returns the number of helpers of a generation whose PIDs the keeper has not reported yet.
-fn starting_helpers(table: &Table, path: &str, generation: u64) -> usize {
-    let places = table.helpers.values().map(|&slot| &table.slots[slot as usize]);
-    let own = places.filter(|place| place.generation == generation && *place.path == *path);
-
-    own.filter(|place| place.stage == SlotState::Requested).count()
+/// Returns the slots of the helpers of a generation whose PIDs the keeper has not reported yet.
+fn starting_helpers(table: &Table, path: &str, generation: u64) -> Vec<u32> {
+    let is_starting = |slot: &u32| {
+        let place = &table.slots[*slot as usize];
+        place.stage == SlotState::Requested
+            && place.generation == generation
+            && *place.path == *path
+    };
+    table.helpers.values().copied().filter(is_starting).collect()
 }
 
 /// Returns the processes that the service itself has left, as opposed to its running `helpers` and
@@ -102,6 +105,8 @@ fn own_processes(left: &ProcessSet, keeper: i32, helpers: &[i32], starting: usiz
     let mut members: Vec<(i32, i32)> =
         pids.into_iter().map(|pid| (pid, process_tree::session(pid))).collect();
     members.retain(|(_, session)| *session != 0 && !helpers.contains(session));
+    // A killed helper of the previous generation may not have left the reused cgroup yet.
+    members.retain(|(pid, _)| !process_tree::is_dying(*pid));
 
     // A starting helper is still in the keeper's session, or has just begun its own.
     let keeper_session = process_tree::session(keeper);
@@ -356,6 +361,9 @@ impl Client {
         };
         let Some(left) = left else {
             child.empty = child.kill != KillMode::Process;
+            if child.empty {
+                self.kill_starting_helpers(&mut table, path, generation);
+            }
             drop(table);
             self.call_sink(slot, generation, ProcessEvent::Emptied);
             return;
@@ -373,7 +381,7 @@ impl Client {
             kill_helpers(&table, path, generation);
         }
         let helpers = running_helpers(&table, path, generation);
-        let starting = starting_helpers(&table, path, generation);
+        let starting = starting_helpers(&table, path, generation).len();
         drop(table);
 
         if let Some(stop) = stop {
@@ -397,6 +405,20 @@ impl Client {
             left.wait_until_empty(kill).await;
             let _ = inbox.send(LocalEvent::Emptied(path, generation));
         });
+    }
+
+    /// Kills the helpers that the keeper has yet to start in an empty generation. They would
+    /// otherwise run in the cgroup that the next generation reuses.
+    fn kill_starting_helpers(&self, table: &mut Table, path: &str, generation: u64) {
+        let signal = libc::SIGKILL as u8;
+        for slot in starting_helpers(table, path, generation) {
+            table.cancel_retry(slot);
+            // The helper may not have its process group yet, or may already have children in it.
+            for group in [false, true] {
+                let order = Order::Signal { slot, generation, signal, group };
+                self.send_request(table, &order, Vec::new());
+            }
+        }
     }
 
     /// Calls the sink of a slot without holding the lock.
