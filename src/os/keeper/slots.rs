@@ -38,6 +38,7 @@ pub(in crate::os) struct Table {
     pub found_groups: HashMap<Arc<str>, Group>,
     /// Starts that wait for a file system, by path.
     pub waiting: HashMap<Arc<str>, Vec<PendingStart>>,
+    pub deferred_exits: Vec<DeferredExit>,
     /// The requests that are being batched while `corked` is set.
     pub message: Message,
     /// A counter of the starts that the keeper has not answered yet. Each one holds a clone.
@@ -55,6 +56,16 @@ pub(in crate::os) struct Table {
     pub signal_receiver: Option<mpsc::UnboundedReceiver<i32>>,
     /// The sinks that have left their slots since the table was locked.
     retired: Vec<Sink>,
+}
+
+/// The exit of a main process, whose cleanup waits until the keeper has answered a helper's start.
+pub(in crate::os) struct DeferredExit {
+    /// The slot of the main process.
+    pub slot: u32,
+    pub path: Arc<str>,
+    pub generation: u64,
+    /// The slot of the helper.
+    pub helper: u32,
 }
 
 /// The locked table. A sink can own things that lock the table when they are dropped, such as a log

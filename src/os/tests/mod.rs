@@ -390,25 +390,34 @@ async fn kill_terminates_all_processes_of_a_generation() {
     assert_eq!(events.emptied().await, ExitStatus::Signal(9));
 }
 
+/// Runs a command, and requests a helper at its exit, so that the keeper has not answered yet when
+/// the exit is handled. Returns the helper's events once the generation is empty.
+async fn run_with_a_late_helper(bed: &Arc<Bed>, command: &[&str], generation: u64) -> Events {
+    let (sender, emptied) = mpsc::unbounded_channel();
+    let (helper_sender, mut requested) = mpsc::unbounded_channel();
+    let weak = Arc::downgrade(bed);
+    let sink = move |event| match (event, weak.upgrade()) {
+        (ProcessEvent::Exited(_), Some(bed)) => {
+            let probe = program("t/a", &["sleep", "1000"]);
+            let as_helper = |launch: &mut Launch| launch.role = Role::Helper(1);
+            let _ = helper_sender.send(bed.launch_as(probe, generation, as_helper));
+        }
+        (ProcessEvent::Emptied, _) => {
+            let _ = sender.send(ProcessEvent::Emptied);
+        }
+        _ => {}
+    };
+    bed.launch_as(program("t/a", command), generation, |launch| launch.sink = Box::new(sink));
+
+    Events(emptied).next().await;
+    requested.try_recv().expect("the main process has exited")
+}
+
 #[tokio::test]
 async fn a_helper_that_is_requested_as_the_main_process_exits_is_killed() {
     let bed = Arc::new(bed().await);
-
-    // In most rounds, the keeper starts the helper only after the generation was found empty.
     for generation in 1..=20 {
-        let (sender, mut requested) = mpsc::unbounded_channel();
-        let weak = Arc::downgrade(&bed);
-        bed.launch_as(program("t/a", &["true"]), generation, |launch| {
-            launch.sink = Box::new(move |event| {
-                if let (ProcessEvent::Exited(_), Some(bed)) = (event, weak.upgrade()) {
-                    let probe = program("t/a", &["sleep", "1000"]);
-                    let as_helper = |launch: &mut Launch| launch.role = Role::Helper(1);
-                    let _ = sender.send(bed.launch_as(probe, generation, as_helper));
-                }
-            });
-        });
-
-        let mut helper = requested.recv().await.expect("the main process exits");
+        let mut helper = run_with_a_late_helper(&bed, &["true"], generation).await;
         match helper.next().await {
             ProcessEvent::Started { .. } => {
                 assert_eq!(helper.exited().await, ExitStatus::Signal(libc::SIGKILL))

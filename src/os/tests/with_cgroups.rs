@@ -44,6 +44,25 @@ async fn leftovers_are_killed_before_a_generation_counts_as_empty() {
 }
 
 #[tokio::test]
+async fn a_starting_helper_neither_hides_a_daemon_nor_is_reported_with_it() {
+    let bed = Arc::new(bed().await);
+    let (sender, mut reports) = mpsc::unbounded_channel();
+    bed.os.client.on_leftovers(Arc::new(move |generation, description| {
+        let _ = sender.send((generation, description));
+    }));
+
+    let daemonize = ["setsid", "--fork", "sleep", "1000"];
+    for generation in 1..=20 {
+        let mut helper = run_with_a_late_helper(&bed, &daemonize, generation).await;
+        let (reported, description) = reports.try_recv().expect("the daemon is reported");
+        assert_eq!(reported, generation);
+        assert!(!description.contains("more"), "{description}");
+        // The next round needs the helper's slot.
+        while let ProcessEvent::Started { .. } = helper.next().await {}
+    }
+}
+
+#[tokio::test]
 async fn spared_processes_survive_a_new_daemon_and_their_cgroup_is_removed_later() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");

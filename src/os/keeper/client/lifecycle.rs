@@ -8,7 +8,9 @@ use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
 
 use super::{Client, LocalEvent, ProcessSet};
-use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table, exit_status};
+use crate::os::keeper::slots::{
+    DeferredExit, Slot, SlotState, Staging, StopCommand, Table, exit_status,
+};
 use crate::os::process::{process_tree, program};
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
@@ -21,6 +23,10 @@ const KILLED_ON_ENTRY: State =
     State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
 
 impl Slot {
+    fn is_starting(&self, path: &str, generation: u64) -> bool {
+        self.stage == SlotState::Requested && self.generation == generation && *self.path == *path
+    }
+
     /// Marks the pending request as answered. Returns `false` for the exit of a previous main
     /// process, which the keeper reports if it has not handled the `Follow` request yet.
     fn accept_report(&mut self, state: State, pid: i32) -> bool {
@@ -86,37 +92,22 @@ fn running_helpers(table: &Table, path: &str, generation: u64) -> Vec<i32> {
 
 /// Returns the slots of the helpers of a generation whose PIDs the keeper has not reported yet.
 fn starting_helpers(table: &Table, path: &str, generation: u64) -> Vec<u32> {
-    let is_starting = |slot: &u32| {
-        let place = &table.slots[*slot as usize];
-        place.stage == SlotState::Requested
-            && place.generation == generation
-            && *place.path == *path
-    };
-    table.helpers.values().copied().filter(is_starting).collect()
+    let slots = table.helpers.values().copied();
+    slots.filter(|&slot| table.slots[slot as usize].is_starting(path, generation)).collect()
 }
 
-/// Returns the processes that the service itself has left, as opposed to its running `helpers` and
-/// to the number of helpers that are `starting`.
-fn own_processes(left: &ProcessSet, keeper: i32, helpers: &[i32], starting: usize) -> Vec<i32> {
-    let pids = match left {
+/// Returns the processes that the service itself has left, as opposed to its running `helpers`.
+fn own_processes(left: &ProcessSet, helpers: &[i32]) -> Vec<i32> {
+    let mut pids = match left {
         ProcessSet::Group(group) => group.all_processes(),
         ProcessSet::ProcessTree(tree) => tree.members(),
     };
-    let mut members: Vec<(i32, i32)> =
-        pids.into_iter().map(|pid| (pid, process_tree::session(pid))).collect();
-    members.retain(|(_, session)| *session != 0 && !helpers.contains(session));
-    // A killed helper of the previous generation may not have left the reused cgroup yet.
-    members.retain(|(pid, _)| !process_tree::is_dying(*pid));
-
-    // A starting helper is still in the keeper's session, or has just begun its own.
-    let keeper_session = process_tree::session(keeper);
-    for _ in 0..starting {
-        let unborn = members.iter().find(|(_, session)| *session == keeper_session);
-        let newest = members.iter().filter(|(pid, session)| pid == session).max();
-        let Some(&(helper, _)) = unborn.or(newest) else { break };
-        members.retain(|&(pid, session)| pid != helper && session != helper);
-    }
-    members.into_iter().map(|(pid, _)| pid).collect()
+    pids.retain(|&pid| {
+        let session = process_tree::session(pid);
+        // The children of a killed helper can outlast the report of its exit.
+        session != 0 && !helpers.contains(&session) && !process_tree::is_dying(pid)
+    });
+    pids
 }
 
 impl Client {
@@ -342,6 +333,7 @@ impl Client {
     /// processes are gone.
     pub(super) fn handle_main_exit(&self, slot: u32, path: &Arc<str>, generation: u64) {
         let mut table = self.lock();
+        let starting = starting_helpers(&table, path, generation);
         let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation)
         else {
             return;
@@ -350,6 +342,24 @@ impl Client {
             child.stop_command = StopCommand::MainExited;
             return;
         }
+        if let Some(&helper) = starting.first()
+            && child.kill != KillMode::Process
+        {
+            // Until the keeper has answered, a helper may be missing from the cgroup, or look like
+            // a process of the service.
+            if !child.all_signalled {
+                kill_helpers(&table, path, generation);
+            }
+            self.kill_starting_helpers(&mut table, &starting, generation);
+            table.deferred_exits.push(DeferredExit {
+                slot,
+                path: path.clone(),
+                generation,
+                helper,
+            });
+            return;
+        }
+
         let left = match child.kill {
             KillMode::Process => {
                 self.spare_leftovers(path, child);
@@ -361,9 +371,6 @@ impl Client {
         };
         let Some(left) = left else {
             child.empty = child.kill != KillMode::Process;
-            if child.empty {
-                self.kill_starting_helpers(&mut table, path, generation);
-            }
             drop(table);
             self.call_sink(slot, generation, ProcessEvent::Emptied);
             return;
@@ -381,7 +388,6 @@ impl Client {
             kill_helpers(&table, path, generation);
         }
         let helpers = running_helpers(&table, path, generation);
-        let starting = starting_helpers(&table, path, generation).len();
         drop(table);
 
         if let Some(stop) = stop {
@@ -390,10 +396,7 @@ impl Client {
             left.signal(libc::SIGCONT);
             (stop.on_sent)();
         }
-        if kill
-            && let Some(description) =
-                process_tree::describe(own_processes(&left, self.keeper, &helpers, starting))
-        {
+        if kill && let Some(description) = process_tree::describe(own_processes(&left, &helpers)) {
             let callback = self.leftovers.locked().clone();
             if let Some(callback) = callback {
                 callback(generation, description);
@@ -407,17 +410,30 @@ impl Client {
         });
     }
 
-    /// Kills the helpers that the keeper has yet to start in an empty generation. They would
-    /// otherwise run in the cgroup that the next generation reuses.
-    fn kill_starting_helpers(&self, table: &mut Table, path: &str, generation: u64) {
+    fn kill_starting_helpers(&self, table: &mut Table, slots: &[u32], generation: u64) {
         let signal = libc::SIGKILL as u8;
-        for slot in starting_helpers(table, path, generation) {
+        for &slot in slots {
             table.cancel_retry(slot);
             // The helper may not have its process group yet, or may already have children in it.
             for group in [false, true] {
                 let order = Order::Signal { slot, generation, signal, group };
                 self.send_request(table, &order, Vec::new());
             }
+        }
+    }
+
+    /// Handles the deferred exits whose helpers are no longer starting.
+    pub(super) fn resume_deferred_exits(&self) {
+        let mut table = self.lock();
+        let Table { deferred_exits, slots, .. } = &mut *table;
+        let is_due = |exit: &mut DeferredExit| {
+            !slots[exit.helper as usize].is_starting(&exit.path, exit.generation)
+        };
+        let due: Vec<DeferredExit> = deferred_exits.extract_if(.., is_due).collect();
+        drop(table);
+
+        for exit in due {
+            self.handle_main_exit(exit.slot, &exit.path, exit.generation);
         }
     }
 

@@ -65,6 +65,7 @@ impl Client {
     ) -> Result<(), wire::Malformed> {
         self.lock().corked = true;
         let result = self.handle_reports(message, refused);
+        self.resume_deferred_exits();
         self.uncork(&mut self.lock());
         result
     }
@@ -146,7 +147,8 @@ impl Client {
                 }
             }
             LocalEvent::StageFinished(slot, generation, outcome) => {
-                self.handle_stage_outcome(slot, generation, outcome)
+                self.handle_stage_outcome(slot, generation, outcome);
+                self.resume_deferred_exits();
             }
             LocalEvent::StopCommandFinished(path, generation) => {
                 let slot = self.lock().find(&path, Role::Main);
