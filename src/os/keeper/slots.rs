@@ -1,6 +1,6 @@
 //! The client's copy of the keeper's process table, and the current generation of each service.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, MutexGuard};
 
@@ -27,8 +27,8 @@ pub(in crate::os) struct Table {
     pub free: BTreeSet<u32>,
     /// The slots of main processes, by path.
     pub mains: FastMap<Arc<str>, u32>,
-    /// The slots of helpers, by path and number.
-    pub helpers: FastMap<(Arc<str>, u32), u32>,
+    /// The slots of helpers, by path and number. The order keeps each service's helpers together.
+    pub helpers: BTreeMap<(Arc<str>, u32), u32>,
     /// The slot of each service's latest hook, whose exit is not acknowledged until the next step
     /// has begun.
     pub hooks: FastMap<Arc<str>, u32>,
@@ -361,6 +361,16 @@ impl Table {
             Role::Main => self.mains.get(path).copied(),
             Role::Helper(number) => self.helpers.get(&(Arc::from(path), number)).copied(),
         }
+    }
+
+    /// Returns the slots of a generation's helpers that are in the given state.
+    pub fn helper_slots(&self, path: &Arc<str>, generation: u64, stage: SlotState) -> Vec<u32> {
+        let of_service = self.helpers.range((path.clone(), 0)..=(path.clone(), u32::MAX));
+        let is_selected = |slot: &u32| {
+            let place = &self.slots[*slot as usize];
+            place.generation == generation && place.stage == stage
+        };
+        of_service.map(|(_, &slot)| slot).filter(is_selected).collect()
     }
 
     fn register_name(&mut self, path: &Arc<str>, role: Role, slot: u32) {

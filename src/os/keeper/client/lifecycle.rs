@@ -76,24 +76,16 @@ impl Slot {
 
 /// Kills the probes, hooks and `exec` commands of a generation. They are not part of the
 /// application, and an operator's shell would ignore the stop signal and delay the stop.
-fn kill_helpers(table: &Table, path: &str, generation: u64) {
+fn kill_helpers(table: &Table, path: &Arc<str>, generation: u64) {
     for pid in running_helpers(table, path, generation) {
         woodward_keeper::kill(pid, libc::SIGKILL, true);
     }
 }
 
 /// Returns the PIDs of the probes, hooks and `exec` commands of a generation. Each leads a session.
-fn running_helpers(table: &Table, path: &str, generation: u64) -> Vec<i32> {
-    let places = table.helpers.values().map(|&slot| &table.slots[slot as usize]);
-    let own = places.filter(|place| place.generation == generation && *place.path == *path);
-
-    own.filter(|place| place.stage == SlotState::Running).map(|place| place.pid).collect()
-}
-
-/// Returns the slots of the helpers of a generation whose PIDs the keeper has not reported yet.
-fn starting_helpers(table: &Table, path: &str, generation: u64) -> Vec<u32> {
-    let slots = table.helpers.values().copied();
-    slots.filter(|&slot| table.slots[slot as usize].is_starting(path, generation)).collect()
+fn running_helpers(table: &Table, path: &Arc<str>, generation: u64) -> Vec<i32> {
+    let slots = table.helper_slots(path, generation, SlotState::Running);
+    slots.into_iter().map(|slot| table.slots[slot as usize].pid).collect()
 }
 
 /// Returns the processes that the service itself has left, as opposed to its running `helpers`.
@@ -331,9 +323,12 @@ impl Client {
 
     /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining
     /// processes are gone.
+    ///
+    /// While a stop command is running or a helper is starting, the cleanup is deferred. This
+    /// function is then called again for the same exit.
     pub(super) fn handle_main_exit(&self, slot: u32, path: &Arc<str>, generation: u64) {
         let mut table = self.lock();
-        let starting = starting_helpers(&table, path, generation);
+        let starting = table.helper_slots(path, generation, SlotState::Requested);
         let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation)
         else {
             return;
@@ -348,6 +343,8 @@ impl Client {
             // Until the keeper has answered, a helper may be missing from the cgroup, or look like
             // a process of the service.
             if !child.all_signalled {
+                // The worker kills only a probe's own process. Its children would then be orphans
+                // by the time of the cleanup, and be reported as background processes.
                 kill_helpers(&table, path, generation);
             }
             self.kill_starting_helpers(&mut table, &starting, generation);
