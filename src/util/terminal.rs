@@ -23,14 +23,11 @@ pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> 
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(c) = rest.chars().next() {
-        if let Some((parameters, after)) = split_colour(rest) {
-            if colours.contains(&parameters) {
-                out.push_str(&rest[..rest.len() - after.len()]);
+        if let Some(length) = sequence_length(rest.as_bytes()) {
+            let (sequence, after) = rest.split_at(length);
+            if colour_parameters(sequence).is_some_and(|found| colours.contains(&found)) {
+                out.push_str(sequence);
             }
-            rest = after;
-            continue;
-        }
-        if let Some(after) = skip_sequence(rest) {
             rest = after;
             continue;
         }
@@ -45,29 +42,23 @@ pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> 
     Cow::Owned(out)
 }
 
-/// Returns the parameters of the colour code that `text` begins with, and the text after the code.
-fn split_colour(text: &str) -> Option<(&str, &str)> {
-    let code = text.strip_prefix("\x1b[")?;
-    let (parameters, end) =
-        code.split_at(code.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?);
-
-    Some((parameters, end.strip_prefix('m')?))
+/// Returns the parameters of an escape sequence, if it is a colour code.
+fn colour_parameters(sequence: &str) -> Option<&str> {
+    sequence.strip_prefix("\x1b[")?.strip_suffix('m')
 }
 
-/// Returns the text after the escape sequence that `text` begins with, if that sequence is complete
-/// (ECMA-48). A sequence that carries text, such as a window title, is not skipped, so that it
-/// cannot hide that text.
-fn skip_sequence(text: &str) -> Option<&str> {
-    let sequence = text.strip_prefix('\x1b')?;
-
-    if let Some(control) = sequence.strip_prefix('[') {
-        control
-            .trim_start_matches(|c| matches!(c, ' '..='?'))
-            .strip_prefix(|c| matches!(c, '@'..='~'))
-    } else if let Some(character_set) = sequence.strip_prefix(['(', ')']) {
-        character_set.strip_prefix(|c: char| c.is_ascii_alphanumeric())
-    } else {
-        sequence.strip_prefix(['c', '7', '8', '=', '>', 'M'])
+/// Returns the length of the escape sequence that `text` begins with, if that sequence is complete
+/// (ECMA-48). Such a sequence consists of ASCII characters. A sequence that carries text, such as a
+/// window title, is not recognized, so that it cannot hide that text.
+pub(crate) fn sequence_length(text: &[u8]) -> Option<usize> {
+    match text.strip_prefix(b"\x1b")? {
+        [b'[', control @ ..] => {
+            let parameters = control.iter().take_while(|byte| matches!(byte, b' '..=b'?')).count();
+            matches!(control.get(parameters), Some(b'@'..=b'~')).then_some(parameters + 3)
+        }
+        [b'(' | b')', character_set, ..] => character_set.is_ascii_alphanumeric().then_some(3),
+        [b'c' | b'7' | b'8' | b'=' | b'>' | b'M', ..] => Some(2),
+        _ => None,
     }
 }
 

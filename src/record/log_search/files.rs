@@ -234,7 +234,7 @@ impl Cursor for FileCursor {
     }
 }
 
-/// A buffer of whole lines without colour codes, followed by the beginning of the next line.
+/// A buffer of whole lines without escape sequences, followed by the beginning of the next line.
 #[derive(Default)]
 struct Block {
     buffer: Vec<u8>,

@@ -6,6 +6,7 @@ use super::matcher::Matcher;
 use crate::os::clock;
 use crate::record::format;
 use crate::util::report::Failure;
+use crate::util::terminal;
 use crate::util::values::moments;
 
 /// The options that select lines or events.
@@ -133,20 +134,18 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
     if is_plain { Cow::Borrowed(text) } else { format::printable(text) }
 }
 
-/// Removes the colour codes that [`format::printable`] does not display, and returns the new length
-/// of `block`.
+/// Removes the colour codes and other escape sequences that [`format::printable`] does not display,
+/// and returns the new length of `block`.
 pub fn strip_colours(block: &mut [u8]) -> usize {
     let mut kept = 0;
     let mut from = 0;
     let mut search = 0;
     while let Some(escape) = memchr::memchr(0x1b, &block[search..]).map(|at| search + at) {
         search = escape + 1;
-        let Some(code) = block[search..].strip_prefix(b"[") else { continue };
-        let length = code.iter().take_while(|byte| matches!(byte, b'0'..=b';')).count();
-        if code.get(length) == Some(&b'm') {
+        if let Some(length) = terminal::sequence_length(&block[escape..]) {
             block.copy_within(from..escape, kept);
             kept += escape - from;
-            from = escape + length + 3;
+            from = escape + length;
             search = from;
         }
     }
@@ -179,6 +178,17 @@ mod tests {
         assert!(!filter("31m").matches("\x1b[31mERROR") && !filter("Error").matches("error"));
     }
 
+    #[test]
+    fn a_block_loses_exactly_the_sequences_that_are_not_displayed() {
+        // GCC and grep follow each colour code with `ESC [ K`, and `tput sgr0` has `ESC ( B`.
+        let mut block =
+            *b"\x1b[01;31m\x1b[Kerror:\x1b[m\x1b[K disk\x1b(B\x1b[m full\x1b[\nnext\x1b7\x1b";
+        let length = strip_colours(&mut block);
+
+        assert_eq!(&block[..length], b"error: disk full\x1b[\nnext\x1b");
+        assert!(filter("error: disk full").grep.unwrap().candidate(&block[..length]).is_some());
+    }
+
     proptest! {
         #![proptest_config(crate::util::property_tests::seeded())]
 
@@ -186,7 +196,7 @@ mod tests {
         fn the_block_search_misses_no_line_that_matches(
             pieces in prop::collection::vec(prop::sample::select(vec![
                 &b"a"[..], b"B", b" ", b"?", b"\t", b"\r", b"\x07", b"\x7f", b"\x1b[1;31m", b"\x1b[2J", b"\xff",
-                b"\xe2\x82", "\u{9b}".as_bytes(), "ä".as_bytes(), b"12345678",
+                b"\x1b(B", b"\x1b7", b"\x1b", b"\xe2\x82", "\u{9b}".as_bytes(), "ä".as_bytes(), b"12345678",
             ]), 0..6),
             pattern in prop::sample::select(vec![
                 "^a", "b$", "a.b", "a\\?b", "^$", "\\bab\\b", "a[^x]{2}b", "ä+", "a\u{fffd}", "a\\s*b", "^.{3}$",

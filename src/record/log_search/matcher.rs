@@ -39,8 +39,8 @@ impl Matcher {
         self.exact.is_match(text.as_bytes())
     }
 
-    /// Returns a position in the first line of `block` that may match. Colour codes must have been
-    /// removed from the block.
+    /// Returns a position in the first line of `block` that may match. Escape sequences must have
+    /// been removed from the block.
     pub fn candidate(&self, block: &[u8]) -> Option<usize> {
         self.candidates.search_half(&Input::new(block).earliest(true)).map(|found| found.offset())
     }
