@@ -181,7 +181,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     thread.map_err(io_error("start a thread"))?;
 
     let failed = |_| Err(io_error("start the dispatcher")(io::Error::other("it has failed")));
-    let Started { control, last_old_event, fingerprints } =
+    let Started { control, last_old_event, fingerprints, handlers } =
         match start_result.await.unwrap_or_else(failed) {
             Ok(started) => started,
             Err(error) => {
@@ -189,8 +189,9 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
                 return Err(error);
             }
         };
-    if follows_signals {
-        signals::follow(control.clone());
+    // A start that is cancelled before this point leaves its signals to the next tree.
+    if let Some(handlers) = handlers {
+        handlers.follow(control.clone());
     }
     if let Some(on_control) = on_control {
         on_control(control.clone());
@@ -229,6 +230,8 @@ struct Started {
     last_old_event: u64,
     /// Set if the services outlive this program.
     fingerprints: Option<Fingerprints>,
+    /// Set if the tree handles signals.
+    handlers: Option<signals::Installed>,
 }
 
 /// The channels that announce the termination of the tree.
@@ -424,9 +427,11 @@ impl Hosted {
         };
 
         // Until here, a signal may terminate the program, because there is nothing to clean up.
-        if options.handles_signals {
-            signals::install().map_err(io_error("handle signals"))?;
-        }
+        let handlers = if options.handles_signals {
+            Some(signals::install().map_err(io_error("handle signals"))?)
+        } else {
+            None
+        };
 
         let kernel_config = KernelConfig {
             faults: Faults::new(false, os.clone(), record.clone(), None),
@@ -466,7 +471,7 @@ impl Hosted {
 
         let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
-        let started = Started { control, last_old_event, fingerprints };
+        let started = Started { control, last_old_event, fingerprints, handlers };
         Ok((Hosted { tasks, os, handle, ended, server, forwarded, restore_sockets }, started))
     }
 
@@ -761,8 +766,10 @@ impl Running {
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
         // Without threads or descriptors for the handlers, a signal terminates the program and its
         // services.
-        if !self.follows_signals && signals::install().is_ok() {
-            signals::follow(self.control());
+        if !self.follows_signals
+            && let Ok(handlers) = signals::install()
+        {
+            handlers.follow(self.control());
         }
         // `stop` returns the same result again.
         let _ = self.ended().await;

@@ -25,36 +25,55 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// the terminal sends too, and systemd stops a login session with both SIGTERM and SIGHUP.
 const SAME_REQUEST: Duration = Duration::from_secs(1);
 
-/// The process in which the thread has been started, and the channel to it. A forked process has no
-/// thread.
-static THREAD: Mutex<Option<(u32, mpsc::UnboundedSender<Control>)>> = Mutex::new(None);
+static THREAD: Mutex<Option<SignalThread>> = Mutex::new(None);
 
-/// Installs the signal handlers. A signal that arrives before [`follow`] is kept for that tree.
-pub(super) fn install() -> io::Result<()> {
-    let mut thread = THREAD.locked();
-    if thread.as_ref().is_none_or(|(pid, _)| *pid != std::process::id()) {
-        *thread = Some((std::process::id(), start_thread()?));
-    }
-    stop_signals::install_handlers()
+#[derive(Clone)]
+struct SignalThread {
+    /// The process in which the thread has been started. A forked process has no thread.
+    pid: u32,
+    /// Takes each new tree, with the count of requests when it installed the handlers.
+    trees: mpsc::UnboundedSender<(Control, u64)>,
+    /// How many stop requests the program has received.
+    count: watch::Receiver<u64>,
 }
 
-/// Makes signals stop this tree. Call [`install`] first.
-pub(super) fn follow(control: Control) {
-    if let Some((_, thread)) = &*THREAD.locked() {
+/// Keeps the signals that arrive after [`install`] for one tree, even if they stop another tree.
+pub(super) struct Installed {
+    thread: SignalThread,
+    earlier_requests: u64,
+}
+
+impl Installed {
+    /// Makes signals stop this tree.
+    pub(super) fn follow(self, control: Control) {
         // The thread never exits.
-        let _ = thread.send(control);
+        let _ = self.thread.trees.send((control, self.earlier_requests));
     }
 }
 
-fn start_thread() -> io::Result<mpsc::UnboundedSender<Control>> {
-    let (sender, trees) = mpsc::unbounded_channel();
+/// Installs the signal handlers.
+pub(super) fn install() -> io::Result<Installed> {
+    let mut known = THREAD.locked();
+    let thread = match &*known {
+        Some(thread) if thread.pid == std::process::id() => thread.clone(),
+        _ => known.insert(start_thread()?).clone(),
+    };
+
+    let earlier_requests = *thread.count.borrow();
+    stop_signals::install_handlers()?;
+    Ok(Installed { thread, earlier_requests })
+}
+
+fn start_thread() -> io::Result<SignalThread> {
+    let (trees, new_trees) = mpsc::unbounded_channel();
+    let (counter, count) = watch::channel(0);
     let (report, started) = std::sync::mpsc::channel();
 
     spawn_library_thread("woodward-signal", move || {
         let run = async {
             let signals = stop_signals::open_pipe()?;
             let _ = report.send(Ok(()));
-            relay(signals, trees).await;
+            relay(signals, new_trees, counter).await;
             io::Result::Ok(())
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -62,11 +81,14 @@ fn start_thread() -> io::Result<mpsc::UnboundedSender<Control>> {
     })?;
 
     started.recv().map_err(io::Error::other)??;
-    Ok(sender)
+    Ok(SignalThread { pid: std::process::id(), trees, count })
 }
 
-async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<Control>) {
-    let count = watch::Sender::new(0_u64);
+async fn relay(
+    mut signals: StopSignals,
+    mut new_trees: mpsc::UnboundedReceiver<(Control, u64)>,
+    count: watch::Sender<u64>,
+) {
     let mut heeded = 0;
     let mut is_stopping = false;
     let mut requested_at: Option<Instant> = None;
@@ -77,14 +99,16 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
     loop {
         tokio::select! {
             biased;
-            Some(control) = new_trees.recv() => {
+            Some((control, earlier_requests)) = new_trees.recv() => {
                 exits = JoinSet::new();
-                is_stopping = heeded != *count.borrow();
+                // The tree gets the requests that no tree has heeded, and those during its start.
+                let before = earlier_requests.min(heeded);
+                is_stopping = before != *count.borrow();
                 if !is_stopping {
                     // The next signal is the first for this tree, however soon it arrives.
                     requested_at = None;
                 }
-                trees.spawn(boxed(stop_at_signals(control, count.subscribe(), heeded)));
+                trees.spawn(boxed(stop_at_signals(control, count.subscribe(), before)));
                 heeded = *count.borrow();
             }
             Some(Ok(ended)) = trees.join_next() => {

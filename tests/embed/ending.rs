@@ -1,8 +1,11 @@
 //! The end of a tree: signals, failed cleanups, later calls, and a crash of the program.
 
 use std::fs;
+use std::future::poll_fn;
 use std::io::Write;
+use std::pin::pin;
 use std::process::{Child, Command};
+use std::task::Poll;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -49,9 +52,16 @@ pub async fn program(way: &str) -> Outcome {
     match way {
         "starting" => {
             let one = Builder::new(homing.clone()).handle_signals().start().await?;
-            let other = Builder::new(homing).handle_signals().start().await?;
+            // The signal arrives before the second start is polled again, as in a busy program.
+            let mut starting = pin!(Builder::new(homing).handle_signals().start());
+            let first_poll = poll_fn(|context| Poll::Ready(starting.as_mut().poll(context))).await;
             assert!(!one.ready().await);
             one.finish().await?;
+
+            let other = match first_poll {
+                Poll::Ready(started) => started?,
+                Poll::Pending => starting.await?,
+            };
             Ok(other.finish().await?)
         }
         "return" => {
