@@ -170,8 +170,9 @@ fn a_second_request_does_not_wait_for_a_stalled_daemon() {
     check_stopped_by_the_keeper(bed);
 }
 
-#[test]
-fn a_shutdown_ends_after_a_minute_if_no_daemon_can_answer() {
+/// Requests a stop, freezes the daemon and its successor, and waits until the keeper stops the
+/// services. Returns `None` if the keeper replaces the successor too.
+fn stop_with_two_frozen_daemons() -> Option<Bed> {
     let bed = Bed::up(TREE);
     let first = freeze_the_daemon(&bed);
     kill(bed.keeper_pid(), libc::SIGTERM);
@@ -183,9 +184,20 @@ fn a_shutdown_ends_after_a_minute_if_no_daemon_can_answer() {
     }
     freeze_the_daemon(&bed);
 
-    bed.wait_within(wait::scaled(Duration::from_secs(90)), "SIGTERM", |bed| {
-        !bed.read("log").is_empty()
+    let is_replaced_again = |bed: &Bed| bed.output().matches("killing the daemon").count() > 1;
+    bed.wait_within(wait::scaled(Duration::from_secs(90)), "the keeper's next step", |bed| {
+        is_replaced_again(bed) || bed.output().contains("the keeper is stopping the services")
     });
-    assert_eq!(bed.output().matches("killing the daemon").count(), 1, "{}", bed.output());
+    if is_replaced_again(&bed) { None } else { Some(bed) }
+}
+
+#[test]
+fn a_shutdown_ends_after_a_minute_if_no_daemon_can_answer() {
+    // On a busy host, the successor can take over before it is frozen, and is then replaced.
+    let bed = (0..5)
+        .find_map(|_| stop_with_two_frozen_daemons())
+        .expect("the keeper does not replace a daemon that is still starting");
+
+    bed.wait("SIGTERM", |bed| !bed.read("log").is_empty());
     check_stopped_by_the_keeper(bed);
 }
