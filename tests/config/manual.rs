@@ -142,6 +142,19 @@ fn a_crash_in_the_readmes_tree_leaves_an_added_service_alone() {
 }
 
 #[test]
+fn an_example_that_serves_files_has_a_directory_of_its_own_and_is_not_root() {
+    let ansible = "examples/ansible/trees/central/core.toml";
+    for (page, tree) in example_trees().into_iter().chain([(ansible, read(ansible))]) {
+        for service in tree.split("[[child]]").filter(|service| service.contains("http.server")) {
+            let has_directory = service.contains(" --directory ") || service.contains(" -d ");
+            // Only root can run a failover group with an address.
+            let is_root = tree.contains("[failover]") && !service.contains("\nuser ");
+            assert!(has_directory && !is_root, "{page}:\n{service}");
+        }
+    }
+}
+
+#[test]
 fn postgresql_stops_cleanly_in_the_example_trees() {
     for (page, tree) in example_trees() {
         for service in tree.split("[[child]]").filter(|service| service.contains("postgres -D")) {

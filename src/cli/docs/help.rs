@@ -103,7 +103,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("exec", "Open a shell with the user and environment of a service", "web -- sh"),
     ("exec", "Run a command with a file as its input", "db -- psql < dump.sql"),
     ("init", "Write a tree with one example service", ""),
-    ("init", "Write a tree that runs this command", "-- python3 -m http.server 8000"),
+    ("init", "Write a tree that runs this command", "-- python3 app.py"),
     ("check", "Check a tree file without running it", "shop.toml"),
     ("check", "Treat warnings as errors, for example in CI", "--strict shop.toml"),
     ("plan", "Show the start order and the restart rules", "shop.toml"),
