@@ -18,8 +18,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use woodward::record::{Places, Record};
-use woodward::tree::{Output, WorkerPlan};
+use woodward::internal::record::{Places, Record};
+use woodward::internal::tree::{Output, WorkerPlan};
 
 const WRITER: &str = "LOG_CAPTURE_WRITER";
 

@@ -10,8 +10,8 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use woodward::tree::{self, Options as TreeOptions, Plan};
-use woodward::units::{self, Mode, Options, Release, Rendering, Scope};
+use woodward::internal::tree::{self, Options as TreeOptions, Plan};
+use woodward::internal::units::{self, Mode, Options, Release, Rendering, Scope};
 
 const ROUNDS: usize = 11;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::mpsc;
-use woodward::os::{self, Launch, Os, ProcessEvent, Program, Role};
-use woodward::tree::{Identity, KillMode, Stdin};
+use woodward::internal::os::{self, Launch, Os, ProcessEvent, Program, Role};
+use woodward::internal::tree::{Identity, KillMode, Stdin};
 
 const STARTS: u64 = 300;
 const ROUNDS: u64 = 5;

@@ -10,8 +10,9 @@ use tokio::time::timeout;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Epoch, Fact};
 
-use super::fence::fence;
+use super::fence::power_off;
 use super::reporter::{ProblemReporter, Settings};
+use crate::alert::monitor::{Monitor, Options};
 use crate::os::{Os, library};
 use crate::plan::failover::Agent;
 
@@ -24,6 +25,18 @@ async fn harness() -> Harness {
     let dir = tempfile::tempdir().expect("a directory");
     let os = Os::connect(library().expect("a keeper"), dir.path()).await.expect("connected");
     Harness { os, dir }
+}
+
+async fn fence(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
+    power_off(os, node, agents).await.map(drop)
+}
+
+/// Returns a reporter with a monitor of its own.
+fn start_reporter(settings: Settings, os: Os) -> Result<ProblemReporter, String> {
+    let reporter = ProblemReporter::new(settings, os)?;
+    let (monitor, task) = Monitor::prepare();
+    task.start(reporter.report_to(monitor), Options::default());
+    Ok(reporter)
 }
 
 impl Harness {
@@ -55,7 +68,7 @@ impl Harness {
     fn reporter_with(&self, sendmail: &str) -> ProblemReporter {
         let sendmail = vec![self.program("sendmail", sendmail)];
         let settings = Settings { to: vec!["ops@site".to_owned()], sendmail, ..settings() };
-        ProblemReporter::start(settings, self.os.clone()).expect("all is in order")
+        start_reporter(settings, self.os.clone()).expect("all is in order")
     }
 
     fn read(&self, name: &str) -> String {
@@ -248,7 +261,7 @@ async fn a_move_is_mailed_and_posted() {
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let hook = format!("http://{}/moves?room=ops", listener.local_addr().expect("an address"));
-    let reporter = ProblemReporter::start(
+    let reporter = start_reporter(
         Settings {
             to: vec!["ops@site".to_owned()],
             from: Some("woodward@h2".to_owned()),
@@ -349,7 +362,7 @@ async fn an_invalid_webhook_url_is_refused() {
     let bed = harness().await;
     let settings = Settings { webhook: Some("ftp://x".to_owned()), ..settings() };
     assert!(
-        ProblemReporter::start(settings, bed.os.clone())
+        start_reporter(settings, bed.os.clone())
             .is_err_and(|why| why.starts_with("cannot use webhook: "))
     );
 }

@@ -158,13 +158,12 @@ mod actor;
 mod actor_handle;
 mod check;
 mod child;
-mod compat;
 mod control;
 mod directory;
 mod dropped;
 mod dynamic;
 mod end;
-mod events;
+pub(crate) mod events;
 mod file;
 mod fingerprints;
 mod job;
@@ -193,16 +192,19 @@ pub use check::check;
 pub use child::{Child, Service, Supervisor, Task};
 pub use control::Control;
 pub use end::FinishError;
-#[doc(hidden)]
-pub use events::EventTexts;
 pub use job::Job;
 /// The version of ractor whose actors can be [children of a tree](Task::actor).
 pub use ractor;
 pub use running::Running;
 pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
 
-#[doc(hidden)]
-pub use compat::*;
+#[doc(no_inline)]
+pub use details::{
+    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle,
+    Condition, Event, Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost,
+    Order, Output, OwnCheck, ReadError, Refused, Reply, Resources, Row, Sandbox, StartError,
+    Statuses, Stop, StopFailure, TreeEnd, TreeError, Verb, View, Worker, WorkerPlan, error_chain,
+};
 
 pub mod details {
     //! The errors, streams and less common options that the methods of [`embed`](super) take and

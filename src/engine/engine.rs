@@ -271,7 +271,6 @@ impl Engine {
 
     /// Returns whether no timer is left, other than the retries of parked children and the ends of
     /// holds.
-    #[doc(hidden)]
     pub fn is_settled(&self) -> bool {
         self.timers.iter().all(|(at, timer, alarm)| {
             matches!(alarm, Alarm::Unpark(_) | Alarm::Release(_))

@@ -13,7 +13,6 @@
 //! file are reported together, and any error means that no tree is produced.
 
 #[cfg(feature = "full")]
-#[doc(hidden)]
 pub mod acs;
 #[cfg(feature = "full")]
 pub mod compose;

@@ -23,10 +23,8 @@ const UNKNOWN: u64 = u64::MAX;
 
 /// The signals that were blocked at exec, with bit n-1 for signal n. Written by the entry point or
 /// the constructor.
-#[doc(hidden)]
 pub static BLOCKED: AtomicU64 = AtomicU64::new(UNKNOWN);
 /// A mask of all signals.
-#[doc(hidden)]
 pub static ALL: u64 = u64::MAX;
 /// Whether SIGPIPE was ignored at exec. Recorded early because Rust's startup code always ignores
 /// it.

@@ -1,6 +1,8 @@
 //! The keeper: a small process that is the parent of every service and of the daemon that
 //! supervises them.
 //!
+//! This crate is internal to woodward, and any release may change it. Use `woodward::embed`.
+//!
 //! ```text
 //!  shell | systemd | container
 //!     └─ keeper     one thread, no look-ups, no decisions; PID 1 or a subreaper

@@ -359,7 +359,6 @@ pub(crate) fn is_root() -> bool {
 }
 
 /// Returns the access control list of a file in the format of Linux, or `None` if it has none.
-#[doc(hidden)]
 pub fn access_control_list(path: &std::ffi::CStr) -> Option<Vec<u8>> {
     const XATTR_SIZE_MAX: usize = 64 << 10;
 

@@ -28,7 +28,7 @@ pub(crate) fn history(lines: &[&[u8]]) {
         assert_eq!(&FactLine { fields: fact.fields.clone(), ..again }, fact);
     }
     let Some(last) = facts.last() else { return };
-    let query = availability::Asked { facts: &facts, path: "", since: None, now: NOW, live: true };
+    let query = availability::Replay { facts: &facts, path: "", since: None, now: NOW, live: true };
     let answer = availability::availability(&query);
     for row in &answer.rows {
         let total = row.up_ms + row.down_ms + row.planned_ms + row.unknown_ms;

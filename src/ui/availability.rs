@@ -151,7 +151,7 @@ fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::analysis::availability::{Asked, availability};
+    use crate::record::analysis::availability::{Replay, availability};
     use crate::record::events::fact::FactLine;
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
             fact(9_000, long, "ended").with("exit", "SIGKILL").with("exit_signal", 9),
             fact(9_010, long, "ready"),
         ];
-        let found = availability(&Asked {
+        let found = availability(&Replay {
             facts: &facts,
             path: "",
             since: None,

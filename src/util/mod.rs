@@ -11,7 +11,6 @@ pub(crate) mod mounts;
 #[cfg(test)]
 pub(crate) mod property_tests;
 pub(crate) mod quota;
-#[doc(hidden)]
 pub mod report;
 pub(crate) mod secrets;
 pub(crate) mod sort;
@@ -19,5 +18,4 @@ pub(crate) mod sync;
 pub(crate) mod task;
 pub(crate) mod terminal;
 pub(crate) mod values;
-#[doc(hidden)]
 pub mod version;

@@ -141,7 +141,7 @@ impl Stored {
             };
             let last = last.ok_or_else(unknown)?;
 
-            let asked = Asked { facts: &[], path, since, now, live: false };
+            let asked = Asked { path, since, now };
             answers.push(match address {
                 "why" => self.why(last, path, number(params, "zone")?.unwrap_or(0)),
                 "availability" => {

@@ -80,10 +80,10 @@ fn a_file_without_timestamps_is_searched_by_time() {
     let bed =
         up(&format!("cd \"$(dirname \"$0\")\"; {script}"), "output = { file = \"${dir}/a.log\" }");
     let first = objects(&bed.client_ok(&["logs", "--json"]))[0]["at"].as_u64().expect("a time");
-    bed.wait("the clock to advance", |_| woodward::os::clock::wall() > first + 1);
+    bed.wait("the clock to advance", |_| woodward::internal::os::clock::wall() > first + 1);
     bed.write("go", "");
     bed.wait("the flood", |bed| bed.read("a.log").ends_with("3000\ndone\n"));
-    let between = woodward::record::format::rfc3339(first + 1);
+    let between = woodward::internal::record::format::rfc3339(first + 1);
     assert_eq!(search(&bed, &["--since", &between, "a"]), (flood(), String::new()));
     assert_eq!(search(&bed, &["--until", &between, "a"]).0, ["done"]);
     bed.stop();
@@ -274,8 +274,8 @@ fn a_range_between_two_times_of_day_may_include_the_present() {
     const HOUR_MS: u64 = 3_600_000;
     let bed = up("echo done", "");
     bed.client_ok(&["stop", "a"]);
-    let time_of_day = |at: u64| woodward::record::format::rfc3339(at)[11..16].to_owned();
-    let now = woodward::os::clock::wall();
+    let time_of_day = |at: u64| woodward::internal::record::format::rfc3339(at)[11..16].to_owned();
+    let now = woodward::internal::os::clock::wall();
     let (since, until) = (time_of_day(now - HOUR_MS), time_of_day(now + HOUR_MS));
     for (command, text) in [("logs", "done"), ("events", "started"), ("incidents", "stopped by")] {
         let args = [command, "--since", since.as_str(), "--until", until.as_str()];
@@ -307,7 +307,9 @@ fn following_a_range_that_has_ended_returns() {
 fn following_ends_at_the_time_of_until() {
     let bed = up("echo done", "");
     for (command, text) in [("logs", "done"), ("events", "started")] {
-        let until = woodward::record::format::rfc3339(woodward::os::clock::wall() + 1000);
+        let until = woodward::internal::record::format::rfc3339(
+            woodward::internal::os::clock::wall() + 1000,
+        );
         check(&bed, &[command, "-f", "--until", &until], 0, &[text]);
     }
     bed.stop();

@@ -8,8 +8,8 @@ use std::sync::mpsc::{Receiver, channel};
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde_json::{Value, json};
-use woodward::control::client::Client;
-use woodward::control::places::Host;
+use woodward::internal::control::client::Client;
+use woodward::internal::control::places::Host;
 
 use crate::support::bed::{Bed, kill, program, repository};
 

@@ -36,5 +36,6 @@ mod shutdown;
 mod site;
 mod storage;
 mod store;
+mod store_model;
 mod survival;
 mod upgrade;

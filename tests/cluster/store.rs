@@ -7,16 +7,17 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
-use woodward::store::etcd::{Settings, User};
-use woodward::store::{Memory, Snapshot, Store, StoreError, Watched, tls};
+use woodward::internal::store::etcd::{Settings, User};
+use woodward::internal::store::{Snapshot, Store, StoreError, Watched, tls};
 use woodward_engine::cluster::{Answer, Condition, Key, Timing, Transaction, Value, Write};
 
+use super::store_model::Model;
 use crate::support::bed::repository;
 use crate::support::etcd::Etcd;
 use crate::support::random::Random;
 use crate::support::wait;
 
-type Client = woodward::store::etcd::Etcd;
+type Client = woodward::internal::store::etcd::Etcd;
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().expect("a runtime can be made")
@@ -119,13 +120,13 @@ async fn refusal(store: &dyn Store) -> String {
 }
 
 #[test]
-fn the_memory_store_behaves_like_etcd() {
+fn random_transactions_and_their_watch_match_a_model() {
     let etcd = Etcd::with_members(1);
     runtime().block_on(async {
-        let (real, memory) = (open(long_timeouts(etcd.urls())), Memory::new());
+        let (real, mut model) = (open(long_timeouts(etcd.urls())), Model::new());
         // Both stores start empty, at revision 1.
-        assert_eq!(read(&real).await, memory.read().await.expect("memory answers"));
-        let (mut real_news, mut memory_news) = (real.watch(1), memory.watch(1));
+        assert_eq!(read(&real).await, model.read());
+        let mut real_news = real.watch(1);
         let nodes = ["h1", "h2", "h3"];
         let keys: Vec<Key> = nodes
             .iter()
@@ -135,7 +136,7 @@ fn the_memory_store_behaves_like_etcd() {
         let mut random = Random::new(4);
         let mut last = 1;
         for round in 0..400 {
-            let snapshot = memory.read().await.expect("memory answers");
+            let snapshot = model.read();
             let mut transaction = Transaction::default();
             for _ in 0..random.below(3) {
                 let key = random.pick(&keys);
@@ -161,20 +162,14 @@ fn the_memory_store_behaves_like_etcd() {
                 });
             }
             let beat = random.chance(50);
-            let (expected, got) = (
-                memory.commit(transaction.clone(), beat).await,
-                real.commit(transaction.clone(), beat).await,
-            );
+            let (expected, got) =
+                (model.commit(transaction.clone()), real.commit(transaction.clone(), beat).await);
             assert_eq!(got, expected, "round {round}: {transaction:?}");
             if let Answer::Done(revision) = got {
                 last = revision;
             }
             if round % 50 == 0 {
-                assert_eq!(
-                    read(&real).await,
-                    memory.read().await.expect("memory answers"),
-                    "round {round}"
-                );
+                assert_eq!(read(&real).await, model.read(), "round {round}");
             }
         }
         assert!(last > 100, "{last} revisions are too few to say anything");
@@ -186,11 +181,7 @@ fn the_memory_store_behaves_like_etcd() {
             }
             all
         };
-        let (real_told, memory_told) = (
-            changes_until(&mut real_news, last).await,
-            changes_until(&mut memory_news, last).await,
-        );
-        assert_eq!(sorted(real_told), sorted(memory_told));
+        assert_eq!(sorted(changes_until(&mut real_news, last).await), sorted(model.changes));
     });
 }
 

@@ -148,8 +148,8 @@ fn dry_run_effect(bed: &Bed) -> String {
 
 #[test]
 fn apply_reports_a_change_of_every_key() {
-    let schema: Value =
-        serde_json::from_str(&woodward::tree::schema::schema()).expect("the schema is JSON");
+    let schema: Value = serde_json::from_str(&woodward::internal::tree::schema::schema())
+        .expect("the schema is JSON");
     let rows: Vec<Vec<&str>> =
         CHANGES.trim().lines().map(|line| line.split('|').map(str::trim).collect()).collect();
     let mut changes = Vec::new();

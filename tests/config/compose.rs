@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use woodward::import::{Asked, Imported};
+use woodward::internal::import::{Asked, Imported};
 
 use crate::support::bed::Bed;
 
@@ -77,7 +77,7 @@ fn import(bed: &Bed, text: &str, runtime: &str) -> Result<Imported, Vec<String>>
     let (file, tree) = (bed.write("compose.yaml", text), Some(bed.path().to_owned()));
     let request =
         Asked { file, id: None, tree, environment: BTreeMap::new(), host: "here".to_owned() };
-    woodward::import::compose::import(&request, runtime)
+    woodward::internal::import::compose::import(&request, runtime)
 }
 
 /// Returns the JSON pointers of a value and everything in it.

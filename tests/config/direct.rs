@@ -412,9 +412,10 @@ fn a_program_has_started_only_after_its_startsecs() {
         bed.wait("the third run", |bed| runs_after(bed, &second));
         // The run outlasts the second after which a restart of any other service has succeeded.
         bed.wait("two seconds of uptime", |bed| {
-            let since =
-                row(bed, "web")["since"].as_str().and_then(woodward::record::format::from_rfc3339);
-            since.is_some_and(|since| woodward::os::clock::wall() > since + 2000)
+            let since = row(bed, "web")["since"]
+                .as_str()
+                .and_then(woodward::internal::record::format::from_rfc3339);
+            since.is_some_and(|since| woodward::internal::os::clock::wall() > since + 2000)
         });
         bed.write("crash", "");
         restart.join().expect("the thread does not panic")

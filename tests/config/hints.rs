@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use woodward::tree::{self, Diagnostic, Options, Severity};
+use woodward::internal::tree::{self, Diagnostic, Options, Severity};
 
 fn options() -> Options {
     let environment = [("PATH", "/usr/bin:/bin"), ("HOME", "/home/ana")];

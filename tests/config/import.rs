@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use woodward::acs::{self, File, Input};
+use woodward::internal::acs::{self, File, Input};
 
 const CASES: &str = "tests/config/acs-cdb";
 

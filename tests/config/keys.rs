@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use woodward::tree::{self, Options, Plan, Probe};
+use woodward::internal::tree::{self, Options, Plan, Probe};
 
 use super::key_table::samples::{self, Change};
 use super::key_table::{self, Apply, Container, Role, Unit};

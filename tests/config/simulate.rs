@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use woodward::tree::{self, Options};
+use woodward::internal::tree::{self, Options};
 
 fn woodward(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_woodward"))

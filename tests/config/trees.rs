@@ -7,8 +7,8 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use woodward::tree::container::Engine;
-use woodward::tree::{self, Diagnostic, Options, Plan, Severity};
+use woodward::internal::tree::container::Engine;
+use woodward::internal::tree::{self, Diagnostic, Options, Plan, Severity};
 
 /// Returns options with a fixed host name and environment, so that the results are the same on
 /// every machine.

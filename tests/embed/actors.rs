@@ -277,7 +277,7 @@ async fn a_failed_pre_start_is_the_cause_of_the_failed_start() {
     let cause = "t/mount: crash before it was ready: cannot slew: the serial line is gone";
     // The failure can come before or after `start` returns.
     let error = match Builder::new(Supervisor::new("t").child(broken)).start().await {
-        Ok(running) => running.wait().await.expect_err("the tree gives up").to_string(),
+        Ok(running) => running.finish().await.expect_err("the tree gives up").to_string(),
         Err(error) => error.to_string(),
     };
     assert!(error.ends_with(cause), "{error}");

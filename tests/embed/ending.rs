@@ -82,9 +82,9 @@ pub async fn program(way: &str) -> Outcome {
             Ok(())
         }
         "hung" => {
-            let running = Builder::new(Supervisor::new("t")).start().await?;
+            let running = Builder::new(Supervisor::new("t")).handle_signals().start().await?;
             running.shut_down();
-            running.wait_with_signals().await?;
+            running.finish().await?;
             note("ended");
             Ok(tokio::task::spawn_blocking(|| std::thread::sleep(wait::long_timeout())).await?)
         }
@@ -200,8 +200,9 @@ async fn ending_makes_later_calls_return() {
         let directory = tempfile::tempdir().expect("a directory");
         let builder =
             Builder::new(Supervisor::new("t").child(idle_task("a"))).directory(directory.path());
-        let mut running = builder.start().await.expect("started");
+        let running = builder.start().await.expect("started");
         let control = running.control();
+        let mut statuses = control.statuses();
 
         if way == "lost" {
             let keeper = fs::read_to_string(directory.path().join("keeper.pid")).expect("a PID");
@@ -209,9 +210,9 @@ async fn ending_makes_later_calls_return() {
         } else {
             running.shut_down();
         }
-        assert_eq!(running.ended().await.is_err(), way == "lost");
-        if way == "cleaned up" {
-            running.stop().await.expect("stopped");
+        while statuses.changed().await.is_some() {}
+        if way != "ended" {
+            assert_eq!(running.stop().await.is_err(), way == "lost");
         }
 
         assert!(control.hold("t/a", None).await.is_err(), "{way}");

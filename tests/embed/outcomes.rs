@@ -26,7 +26,7 @@ multi_thread_tests![
 ];
 
 async fn outcome_of_a_tree_that_gives_up_survives_every_way_of_ending_it() {
-    for way in ["finish", "finish_after", "wait", "stop", "stop_child"] {
+    for way in ["finish", "finish_after", "stop", "stop_child"] {
         for (is_nested, is_at_start) in [(false, false), (false, true), (true, false), (true, true)]
         {
             let (fault, close) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
@@ -75,7 +75,6 @@ async fn outcome_of_a_tree_that_gives_up_survives_every_way_of_ending_it() {
                     _ => control.shut_down(),
                 }
                 let error = match way {
-                    "wait" => running.wait().await.err().map(|error| error.to_string()),
                     "finish" => running.finish().await.err().map(|error| error.to_string()),
                     _ => running
                         .finish_after(async { Ok(()) })

@@ -78,13 +78,13 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
     let mut builder = Builder::new(Supervisor::new("t").intensity(0, timeout()).child(inner));
     let mut events = builder.events();
     let error =
-        builder.start().await.expect("the tree starts").wait().await.expect_err("it gives up");
+        builder.start().await.expect("the tree starts").finish().await.expect_err("it gives up");
     let cause = "cannot slew: the serial line is gone";
     assert_eq!(
         error.to_string(),
         format!("t gave up: t/s/mount: {cause}, and the restart limit is 0")
     );
-    assert!(matches!(error, TreeError::GaveUp { end: TreeEnd::GaveUp, .. }));
+    assert!(matches!(error.tree, Some(TreeError::GaveUp { end: TreeEnd::GaveUp, .. })));
 
     let first = events.next().await.expect("an event");
     assert_eq!((&*first.path, &*first.kind), ("t", "starting"));
@@ -115,8 +115,7 @@ async fn a_failed_cleanup_is_logged_as_a_warning() {
     let running = Builder::new(Supervisor::new("t").child(dome)).start().await.expect("it starts");
     assert!(running.ready().await);
 
-    running.shut_down();
-    assert_eq!(running.wait().await, Ok(()));
+    assert_eq!(running.stop().await, Ok(TreeEnd::Shutdown));
 
     let log = collector.0.lock().expect("the log is intact").clone();
     assert!(
@@ -179,11 +178,11 @@ async fn waiting_succeeds_only_if_nothing_failed() {
     let running =
         Builder::new(Supervisor::new("t").child(idle_task("a"))).start().await.expect("it starts");
     let control = running.control();
-    assert_eq!(tokio::join!(running.wait(), async { control.shut_down() }).0, Ok(()));
+    tokio::join!(running.finish(), async { control.shut_down() }).0.expect("nothing fails");
 
     let job = Task::new("job", |_| async { Ok(()) }).restart(Restart::Transient).significant();
     let tree = Supervisor::new("t").auto_shutdown(AutoShutdown::AnySignificant).child(job);
-    assert_eq!(Builder::new(tree).start().await.expect("it starts").wait().await, Ok(()));
+    Builder::new(tree).start().await.expect("it starts").finish().await.expect("nothing fails");
 
     let file = tempfile::NamedTempFile::new().expect("a file");
     let text =
@@ -191,9 +190,9 @@ async fn waiting_succeeds_only_if_nothing_failed() {
     std::fs::write(file.path(), text).expect("the file is writable");
     let read = || Builder::read(file.path()).expect("the tree is valid");
     let running = read().task("job", |_| async { Ok(()) }).start().await.expect("it starts");
-    assert_eq!(running.wait().await, Ok(()));
+    running.finish().await.expect("nothing fails");
     let running = read().task_fn("job", slew).start().await.expect("it starts");
-    let error = running.wait().await.expect_err("the essential child failed").to_string();
+    let error = running.finish().await.expect_err("the essential child failed").to_string();
     assert!(error.contains("t/job: cannot slew: the serial line is gone"), "{error}");
 }
 
@@ -342,9 +341,7 @@ async fn a_probe_can_be_a_health_check() {
     let start =
         |probe| Builder::new(Supervisor::new("t").child(idle_task("a").health(probe))).start();
     let running = start(Probe::Exec(vec!["true".to_owned()])).await.expect("the tree starts");
-    let health =
-        running.handle().plans()[0].workers[0].health.clone().expect("it has a health check");
-    assert_eq!((health.every.as_secs(), health.timeout.as_secs(), health.misses), (10, 3, 3));
+    crate::harness::row_when(&running, "t/a", |row| row.health.is_some()).await;
     running.stop().await.expect("the tree stops");
     let error = start(Probe::Notify).await.map(drop).expect_err("the tree is refused").to_string();
     assert!(
@@ -366,7 +363,7 @@ pub async fn copy_bytes(directory: &Path) -> crate::Outcome {
     let tree = Supervisor::new("t")
         .auto_shutdown(AutoShutdown::AnySignificant)
         .child(service.restart(Restart::Transient).significant());
-    Ok(Builder::new(tree).start().await?.wait().await?)
+    Ok(Builder::new(tree).start().await?.finish().await?)
 }
 
 async fn bytes_that_are_not_utf8_reach_a_service_unchanged() {

@@ -260,9 +260,11 @@ fn the_example_outlasts_a_crashing_service_and_stops_within_the_time_of_docker()
     );
     assert!(!init.output().contains("warning"), "{}", init.output());
 
-    let (plan, _) = woodward::tree::load(&init.path().join("tree.toml"), &Default::default())
-        .expect("it is valid");
-    let longest = woodward::tree::outline::longest_stop(&plan).expect("the stop has a limit");
+    let (plan, _) =
+        woodward::internal::tree::load(&init.path().join("tree.toml"), &Default::default())
+            .expect("it is valid");
+    let longest =
+        woodward::internal::tree::outline::longest_stop(&plan).expect("the stop has a limit");
     assert!(woodward_keeper::init::GRACE + longest < std::time::Duration::from_secs(10));
 }
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
-use woodward::os::lease::{Lease, LeaseEvent};
-use woodward::os::{self, Launch, Os, ProcessEvent, Program, Role, Scope};
-use woodward::tree::{Bound, Identity, KillMode, Stdin};
+use woodward::internal::os::lease::{Lease, LeaseEvent};
+use woodward::internal::os::{self, Launch, Os, ProcessEvent, Program, Role, Scope};
+use woodward::internal::tree::{Bound, Identity, KillMode, Stdin};
 use woodward_engine::Time;
 use woodward_engine::cluster::Term;
 

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
         ["stage", ..] => {
             // The real program does this too.
             woodward_keeper::first::unblock();
-            woodward::os::stage::enter(std::env::args_os().skip(2))
+            woodward::internal::os::stage::enter(std::env::args_os().skip(2))
         }
         _ => {
             // SAFETY: no thread has been started yet.
@@ -81,7 +81,7 @@ fn keeper(dir: &str) -> ExitCode {
     let exe = std::env::current_exe().expect("this program");
     let words = [exe.to_str().expect("a path"), "daemon", dir];
     let daemon = words.iter().map(|w| CString::new(*w).expect("no zero byte")).collect();
-    let members = woodward::os::members;
+    let members = woodward::internal::os::members;
     let config =
         woodward_keeper::Config { daemon, state: dir.into(), notify: None, init: false, members };
     woodward_keeper::run(config).into()
@@ -209,7 +209,7 @@ impl Drop for Bed {
         let _ = self.keeper.kill();
         kill(self.daemon(), libc::SIGKILL);
         let _ = self.keeper.wait();
-        woodward::os::sweep(&self.dir);
+        woodward::internal::os::sweep(&self.dir);
         let _ = fs::remove_dir_all(&self.dir);
     }
 }

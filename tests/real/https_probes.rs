@@ -254,8 +254,9 @@ fn a_generated_unit_runs_the_same_probes_and_is_imported_again() {
     let imported = format!("{dir}/imported.toml");
     bed.client(&["units", "import", &units, "-o", &imported]);
     let probes = |file: &str| {
-        let plan =
-            woodward::tree::load(file.as_ref(), &Default::default()).expect("it is a tree").0;
+        let plan = woodward::internal::tree::load(file.as_ref(), &Default::default())
+            .expect("it is a tree")
+            .0;
         let worker = &plan.workers[0];
         (worker.ready.clone(), worker.health.clone(), worker.probe_options.clone())
     };

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use woodward::record::kinds;
-use woodward::tree;
+use woodward::internal::record::kinds;
+use woodward::internal::tree;
 
 use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases, write};
 use crate::support::bed::{Bed, kill, program, repository};

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
-use woodward::tree::{self, Options, Plan};
+use woodward::internal::tree::{self, Options, Plan};
 
 use super::{assert_none_broken, files, read, recording, releases, write};
 use crate::support::bed::repository;

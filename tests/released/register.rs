@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use woodward::store::codec::{self, Prefix};
+use woodward::internal::store::codec::{self, Prefix};
 use woodward_engine::cluster::register::{
-    Avoid, Member, Order, Owner, Phase, Probe, State, Why, Wish,
+    Avoid, Member, MoveRequest, Order, Owner, Phase, Probe, State, Why,
 };
 use woodward_engine::cluster::{Epoch, Key, Term, Timing, Value};
 
@@ -71,7 +71,10 @@ fn every_kind() -> Vec<(Key, Value)> {
             Key::Avoid("db".into(), "n0".into()),
             Value::Avoid(Avoid { why: "it gave up".into(), since: 7 }),
         ),
-        (Key::Move("db".into()), Value::Move(Wish { to: Some("n1".into()), order: order() })),
+        (
+            Key::Move("db".into()),
+            Value::Move(MoveRequest { to: Some("n1".into()), order: order() }),
+        ),
         (Key::Probe("a".into()), probe(None)),
         (Key::Probe("b".into()), probe(Some(Ok(())))),
         (Key::Probe("c".into()), probe(Some(Err("no disk".into())))),

@@ -109,7 +109,10 @@ pub(super) fn end_and_pack(bed: &mut Bed, is_killed: bool, into: &Path) {
         let target = into.join(&name);
         if is_json(&name) {
             let text = String::from_utf8(bytes).expect("it is text");
-            let host = format!("\"host\":\"{}\"", woodward::tree::Options::of_this_process().host);
+            let host = format!(
+                "\"host\":\"{}\"",
+                woodward::internal::tree::Options::of_this_process().host
+            );
             let text = text
                 .replace(&bed.path().display().to_string(), PLACEHOLDER_DIRECTORY)
                 .replace(&host, "\"host\":\"gas01\"");

@@ -186,8 +186,13 @@ async fn a_second_signal_ends_a_program_whose_task_blocks_its_thread() {
             Ok(())
         });
         let tree = Supervisor::new("t").child(blocked.shutdown(Shutdown::Infinity));
-        let running = Builder::new(tree).directory("run").start().await.expect("the tree starts");
-        return running.wait_with_signals().await.expect("the tree stops");
+        let running = Builder::new(tree)
+            .directory("run")
+            .handle_signals()
+            .start()
+            .await
+            .expect("the tree starts");
+        return running.finish().await.expect("the tree stops");
     }
     let bed = Bed::new();
     let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use woodward::tree;
-use woodward::units::{self, Deviation, Mode, Options, Release, Scope};
+use woodward::internal::tree;
+use woodward::internal::units::{self, Deviation, Mode, Options, Release, Scope};
 
 use crate::support::wait;
 use crate::systemd::Systemd;

@@ -143,7 +143,7 @@ impl Prometheus {
 
     /// Returns the value of the first series that a query returns.
     fn value(&self, expression: &str) -> Option<f64> {
-        let query = woodward::control::client::encode(expression);
+        let query = woodward::internal::control::client::encode(expression);
         let answer = fetch(&self.address, &format!("GET /api/v1/query?query={query}"), &[], "")?;
         if answer.status == 503 {
             // Prometheus is still starting.

@@ -10,7 +10,7 @@ use woodward_engine::Time;
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
 use super::state::MonitorState;
-use crate::record::analysis::availability::{Asked, availability};
+use crate::record::analysis::availability::{Replay, availability};
 use crate::record::analysis::condition::Conditions;
 use crate::record::analysis::problems::Silence;
 use crate::record::state::Moment;
@@ -184,7 +184,7 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
         );
 
         let asked =
-            Asked { facts: &site.host.events, path, since: None, now: site.host.now, live: true };
+            Replay { facts: &site.host.events, path, since: None, now: site.host.now, live: true };
         let counted = availability(&asked).rows[0].down_ms;
         assert!(
             counted.abs_diff(truth.downtime) <= delay(path, 2),

@@ -112,10 +112,7 @@ fn show_from_history(
         _ => String::new(),
     };
     let asked = |last: offline::LastKnown| {
-        availability_in(
-            &last.timelines(now),
-            &Asked { facts: &[], path: &path, since, now, live: false },
-        )
+        availability_in(&last.timelines(now), &Asked { path: &path, since, now })
     };
     let found: Vec<Availability> =
         known.into_iter().map(asked).filter(|found| !found.rows.is_empty()).collect();

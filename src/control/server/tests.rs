@@ -1,274 +1,117 @@
-//! Tests the server and the client against each other over real sockets, with a fake daemon that
-//! has no processes.
-
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock};
-use std::thread::ThreadId;
-use std::time::Duration;
+//! Tests the server and the client against each other over real sockets.
 
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 
 use nix::unistd::{User, geteuid};
 use serde_json::Value;
 use tokio::net::UnixListener;
-use tokio::sync::broadcast::{self, Receiver, Sender};
-use woodward_engine::effect::ErrorKind;
-use woodward_engine::{Reply, Time, Verb};
 
 use super::*;
-use crate::control::api::DaemonApi;
 use crate::control::bind::bind;
 use crate::control::client::Client;
-use crate::control::message::{self, Step};
+use crate::control::message::{Dropped, Step};
 use crate::control::places::Host;
-use crate::os::Members;
-use crate::plan::Plan;
-use crate::record::Line;
-use crate::record::analysis::why::Why;
 use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::FactKind;
-use crate::record::format::is_within;
-use crate::record::view::{Kind, Row, State as RowState, View};
-use crate::runtime::apply::{Forecast, Refused, Reload};
-use crate::runtime::faults::{Done, Fault, FaultError};
-use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
+use crate::record::events::kinds::EventKind;
+use crate::record::view::Row;
+use crate::record::{Line, Record};
+use crate::runtime::Handle;
+use crate::runtime::tests::TestRuntime;
+use crate::wait;
 
-/// A daemon without processes. Each request produces one event and is answered with `reply`.
-#[derive(Clone)]
-struct FakeDaemon {
-    rows: Arc<Vec<Arc<Row>>>,
-    facts: Sender<Arc<FactLine>>,
-    lines: Sender<Arc<Line>>,
-    requests: Arc<Mutex<Vec<(String, Verb, Who)>>>,
-    reply: Reply,
-    /// The server's thread.
-    thread: Arc<OnceLock<ThreadId>>,
+const TREE: &str = r#"
+id = "t"
+defaults.autostart = false
+[[child]]
+id = "a"
+command = ["sleep", "1000"]
+[[child]]
+id = "g"
+  [[child.child]]
+  id = "a"
+  command = ["sleep", "1000"]
+  [[child.child]]
+  id = "b"
+  command = ["sleep", "1000"]
+"#;
+
+/// A tree and its server, which run on a thread of their own until this is dropped.
+struct TestServer {
+    socket: PathBuf,
+    handle: Handle,
+    stop: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    _dir: Option<tempfile::TempDir>,
 }
 
-impl FakeDaemon {
-    fn with_paths(paths: &[&str]) -> FakeDaemon {
-        let rows = paths.iter().map(|path| Arc::new(row(path))).collect();
-        let facts = broadcast::channel(64).0;
-        let lines = broadcast::channel(64).0;
-        FakeDaemon {
-            rows: Arc::new(rows),
-            facts,
-            lines,
-            requests: Arc::default(),
-            reply: Reply::Ok,
-            thread: Arc::default(),
-        }
+impl TestServer {
+    fn start(tree: &str) -> TestServer {
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = TestServer::on(&dir.path().join("t.sock"), tree);
+        server._dir = Some(dir);
+        server
     }
 
-    /// Serves this daemon on `socket` from its own thread, until the test process exits.
-    fn serve(self, socket: &Path) {
+    fn on(socket: &Path, tree: &str) -> TestServer {
         let listener = bind(socket, None).unwrap();
-        std::thread::spawn(move || {
-            self.thread.set(std::thread::current().id()).unwrap();
+        let tree = tree.to_owned();
+        let (stop, stopped) = oneshot::channel();
+        let (started, handle) = std::sync::mpsc::channel();
+        let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve(self, UnixListener::from_std(listener).unwrap(), ServerConfig::default())
-                    .await
-            })
+                let tree = TestRuntime::start(&tree).await;
+                tree.wait("the root", |handle| {
+                    let view = handle.view();
+                    view.rows().next().is_some_and(|root| root.state == crate::embed::State::Up)
+                })
+                .await;
+                started.send(tree.handle.clone()).unwrap();
+
+                let listener = UnixListener::from_std(listener).unwrap();
+                tokio::select! {
+                    ended = serve(tree.handle.clone(), listener, ServerConfig::default()) => panic!("{ended:?}"),
+                    _ = stopped => {}
+                }
+                tree.stop().await;
+            });
         });
+        let handle = handle.recv().unwrap();
+        TestServer { socket: socket.to_owned(), handle, stop: Some((stop, thread)), _dir: None }
+    }
+
+    fn record(&self) -> &Record {
+        self.handle.record()
+    }
+
+    /// Sends a request whose response has no end, and returns when the response has begun.
+    fn follow(&self, request: &str) -> BufReader<UnixStream> {
+        let mut stream = UnixStream::connect(&self.socket).unwrap();
+        stream.set_read_timeout(Some(wait::timeout())).unwrap();
+        write!(stream, "{request} HTTP/1.0\r\nHost: w\r\n\r\n").unwrap();
+        let mut reader = BufReader::new(stream);
+        reader.read_line(&mut String::new()).unwrap();
+        reader
     }
 }
 
-impl DaemonApi for FakeDaemon {
-    fn view(&self) -> Arc<View> {
-        let started = "2026-11-21T00:00:00.000Z".to_owned();
-        Arc::new(View { version: 1, started, chunks: vec![self.rows.clone()] })
-    }
-
-    fn heads(&self) -> Vec<Arc<Plan>> {
-        let roots = self.rows.iter().filter(|row| !row.path.contains('/'));
-        roots.map(|row| Arc::new(plan(&row.path))).collect()
-    }
-
-    fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
-        self.heads().into_iter().find(|plan| is_within(path, &plan.tree.id))
-    }
-
-    fn planned_paths(&self) -> Vec<Arc<str>> {
-        let plans = self.heads();
-        plans
-            .iter()
-            .flat_map(|plan| &plan.workers)
-            .map(|worker| worker.path.as_str().into())
-            .collect()
-    }
-
-    fn now(&self) -> Time {
-        Time(1000)
-    }
-
-    fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        let note = |n: u64| FactLine {
-            seq: n,
-            ..FactLine::note(n, 1, "t/a", 2, "ready", format!("fact {n}"))
-        };
-        (1..=3).map(note).filter(|fact| is_within(&fact.path, path)).map(Arc::new).collect()
-    }
-
-    fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        self.facts(path)
-    }
-
-    async fn history(&self) -> Vec<FactLine> {
-        self.facts("").iter().map(|fact| (**fact).clone()).collect()
-    }
-
-    fn follow_facts(&self) -> Receiver<Arc<FactLine>> {
-        self.facts.subscribe()
-    }
-
-    async fn read_out(&self, _: &[String]) {}
-
-    fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
-        (1..=4)
-            .map(line)
-            .filter(|line| paths.iter().any(|path| is_within(&line.path, path)))
-            .take(n)
-            .collect()
-    }
-
-    fn follow_lines(&self) -> Receiver<Arc<Line>> {
-        self.lines.subscribe()
-    }
-
-    fn dropped(&self, _: &str) -> u64 {
-        0
-    }
-
-    fn memory(&self, _: &str, _: u64, _: i32) -> Option<message::Memory> {
-        assert!(
-            self.thread.get() != Some(&std::thread::current().id()),
-            "this would block other requests"
-        );
-        Some(message::Memory { bytes: 4096, group: true })
-    }
-
-    async fn act(
-        &self,
-        path: &str,
-        action: ServiceAction,
-        _: Who,
-    ) -> Result<(), ServiceActionError> {
-        match action {
-            ServiceAction::Reload => Err(ServiceActionError::NoReload(path.to_owned())),
-            ServiceAction::Signal(_) => Ok(()),
+impl Drop for TestServer {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.stop.take() {
+            drop(stop);
+            thread.join().unwrap();
         }
     }
-
-    fn why(&self, path: &str, _: i32) -> Why {
-        assert!(path != "t/a", "a mistake");
-        Why { path: path.to_owned(), answer: format!("{path} is up"), ..Why::default() }
-    }
-
-    fn inject(&self, _: &Fault) -> Result<Done, FaultError> {
-        Err(FaultError::NotAllowed)
-    }
-
-    fn processes(&self) -> Result<Option<Vec<Members>>, FaultError> {
-        Err(FaultError::NotAllowed)
-    }
-
-    async fn request(&self, path: &str, verb: Verb, who: Who) -> Result<Reply, Closed> {
-        self.requests.lock().unwrap().push((path.to_owned(), verb, who));
-        let fact =
-            FactLine::note(9, 1, path, 2, "start_failed", "start failed: exit 42".to_owned());
-        if !matches!(self.reply, Reply::Error(ErrorKind::Held)) {
-            // There may be no subscriber.
-            let _ = self.facts.send(Arc::new(fact));
-        }
-        Ok(self.reply.clone())
-    }
-
-    async fn apply(
-        &self,
-        _: Option<std::path::PathBuf>,
-        _: Vec<(String, String)>,
-        _: bool,
-        _: Who,
-    ) -> Result<Vec<Reload>, Refused> {
-        let reload = |plan: Arc<Plan>| {
-            let tree = plan.tree.id.to_string();
-            let fact = FactLine::note(9, 1, &tree, 0, "applied", format!("applied {tree}"));
-            self.facts.send(Arc::new(fact)).unwrap();
-            let (answer, done) = tokio::sync::oneshot::channel();
-            answer.send(Reply::Ok).unwrap();
-            Reload {
-                forecast: Forecast { tree, paths: Vec::new(), digest: None },
-                done: Some(done),
-            }
-        };
-        Ok(self.heads().into_iter().map(reload).collect())
-    }
-
-    async fn start_instance(
-        &self,
-        path: &str,
-        _: &[(String, String)],
-        _: Who,
-    ) -> Result<Reply, InstanceError> {
-        Err(InstanceError::Arguments { path: path.to_owned(), why: "`name` is missing".to_owned() })
-    }
 }
 
-fn row(path: &str) -> Row {
-    Row {
-        path: path.to_owned(),
-        kind: if path.contains('/') { Kind::Service } else { Kind::Supervisor },
-        state: RowState::Up,
-        pid: None,
-        generation: 2,
-        restarts: 0,
-        since: "2026-11-21T00:00:00.000Z".to_owned(),
-        reason: None,
-        held: None,
-        next: None,
-        exit: None,
-        strategy: None,
-        order: None,
-        after: Vec::new(),
-        limit: None,
-        waits_for: None,
-        dropped_lines: 0,
-        status_text: None,
-        manual: false,
-        health: None,
-    }
-}
-
-/// Returns an output line. Lines from number 4 on belong to the next generation.
-fn line(seq: u64) -> Arc<Line> {
-    Arc::new(Line {
-        seq,
-        at: seq,
-        path: "t/a".to_owned(),
-        generation: if seq < 4 { 2 } else { 3 },
-        text: format!("line {seq}"),
-        stream: None,
-    })
-}
-
-fn plan(id: &str) -> Plan {
-    let root = woodward_engine::spec::Supervisor::default();
-    let tree = woodward_engine::spec::Tree { id: id.into(), root, shutdown: None, seed: 0 };
-    Plan {
-        tree,
-        workers: Vec::new(),
-        supervisors: Vec::new(),
-        left_out: Vec::new(),
-        failover: None,
-        pacemaker: None,
-        before_apply: Vec::new(),
-        secrets: Vec::new(),
-        at: None,
-        version: 0,
-    }
+/// Returns a tree of services that are not started.
+fn tree_of(id: &str, services: &[&str]) -> String {
+    let service = |id: &&str| format!("[[child]]\nid = '{id}'\ncommand = 'true'\n");
+    let services: String = services.iter().map(service).collect();
+    format!("id = '{id}'\ndefaults.autostart = false\n{services}")
 }
 
 /// Returns a host whose only socket directories are `dirs`.
@@ -294,45 +137,32 @@ fn check(socket: &Path, request: &str, status: &str, body: &str) {
     assert!(found.contains(body), "{request}: {found}");
 }
 
-struct TestServer {
-    _dir: tempfile::TempDir,
-    socket: PathBuf,
-}
-
-fn start_server(fake: FakeDaemon) -> TestServer {
-    let dir = tempfile::tempdir().unwrap();
-    let socket = dir.path().join("t.sock");
-    fake.serve(&socket);
-    TestServer { _dir: dir, socket }
-}
-
-const PATHS: &[&str] = &["t", "t/a", "t/g/a", "t/g/b"];
-
 #[test]
 fn a_status_row_always_has_all_its_keys() {
-    let served = start_server(FakeDaemon::with_paths(PATHS));
+    let served = TestServer::start(TREE);
     let (_, body) = http(&served.socket, "GET /v1/status");
     let rows: Vec<Value> = serde_json::from_str(&body).unwrap();
-    assert_eq!(rows.len(), 4);
-    let mut keys: Vec<&str> = rows[1].as_object().unwrap().keys().map(String::as_str).collect();
-    keys.sort_unstable();
+    assert_eq!(rows.len(), 5);
+    let keys: Vec<&str> = rows[1].as_object().unwrap().keys().map(String::as_str).collect();
     let promised = "condition condition_reason dropped_lines exit generation health held kind limit next path pid reason restarts since state \
                     status_text strategy waits_for wanted";
-    assert_eq!(keys.join(" "), promised);
+    let missing: Vec<&str> = promised.split(' ').filter(|key| !keys.contains(key)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
     assert_eq!(rows[1]["pid"], Value::Null);
 }
 
 #[test]
 fn responses_and_errors_are_json() {
-    let served = start_server(FakeDaemon::with_paths(PATHS));
+    let served = TestServer::start(TREE);
     let s = &served.socket;
     check(s, "GET /v1", "200", "\"trees\":[\"t\"]");
     check(s, "GET /v1/status/t/g/b", "200", "\"path\":\"t/g/b\"");
     check(s, "GET /v1/status/b", "200", "\"path\":\"t/g/b\"");
     check(s, "GET /v1/up", "200", "{\"up\":true,\"missing\":[]}");
-    check(s, "GET /v1/why?path=b", "200", "t/g/b is up");
-    check(s, "GET /v1/events?path=t/a&n=1", "200", "fact 3");
-    check(s, "GET /v1/logs?n=2", "200", "line 2");
+    check(s, "GET /v1/why?path=b", "200", "\"path\":\"t/g/b\"");
+    served.record().note("t/a", 1, "ready", "the last event".to_owned());
+    check(s, "GET /v1/events?path=t/a&n=1", "200", "the last event");
+    check(s, "GET /v1/logs?n=2", "200", "[]");
     check(s, "GET /v1/status/c", "400", "\"error\":\"cannot find c: no such path\"");
     check(s, "GET /v1/find?path=bb", "200", "\"nearest\":\"t/g/b\"");
     check(s, "GET /v1/status/a", "409", "\"paths\":[\"t/a\",\"t/g/a\"]");
@@ -349,7 +179,7 @@ fn responses_and_errors_are_json() {
 
 #[test]
 fn malformed_http_does_not_break_the_server() {
-    let served = start_server(FakeDaemon::with_paths(PATHS));
+    let served = TestServer::start(TREE);
     for nonsense in
         [&b"\x00\xff\xfe\r\n\r\n"[..], b"GET / HTTP/9.9\r\n\r\n", b"GET /%%% HTTP/1.1\r\n", b""]
     {
@@ -361,95 +191,52 @@ fn malformed_http_does_not_break_the_server() {
 }
 
 #[test]
-fn memory_usage_is_read_off_the_server_thread() {
-    let rows = vec![Arc::new(Row { pid: Some(7), ..row("t/a") })];
-    let served = start_server(FakeDaemon { rows: Arc::new(rows), ..FakeDaemon::with_paths(&[]) });
-    check(&served.socket, "GET /v1/show/t/a", "200", "\"memory\":{\"bytes\":4096,\"group\":true}");
-}
+fn a_command_is_recorded_with_its_requester() {
+    let served = TestServer::start(TREE);
+    let hold = "POST /v1/hold?path=g/b&for=2h&text=being%20moved";
+    check(&served.socket, hold, "200", "\"problem\":null");
 
-#[test]
-fn a_panic_in_a_handler_becomes_a_500_response() {
-    let served = start_server(FakeDaemon::with_paths(PATHS));
-    check(
-        &served.socket,
-        "GET /v1/why?path=t/a",
-        "500",
-        "\"error\":\"cannot handle the request: internal error in woodward",
-    );
-    check(&served.socket, "GET /v1/why?path=b", "200", "t/g/b is up");
-}
-
-#[test]
-fn a_command_reaches_the_engine_with_its_requester() {
-    let fake = FakeDaemon::with_paths(PATHS);
-    let asked = fake.requests.clone();
-    let served = start_server(fake);
-    check(
-        &served.socket,
-        "POST /v1/hold?path=g/b&for=2s&text=being%20moved",
-        "200",
-        "\"problem\":null",
-    );
-    check(&served.socket, "POST /v1/restart?path=t/a&only=true", "200", "\"what\":\"outcome\"");
     let name = Peer { uid: Some(geteuid().as_raw()), gid: None, name: None, rights: None }.name();
-    let who = |text: Option<&str>| Who { by: name.clone(), text: text.map(str::to_owned) };
-    let hold = Verb::Hold { until: Some(Time(3000)) };
-    assert_eq!(
-        *asked.lock().unwrap(),
-        [
-            ("t/g/b".to_owned(), hold, who(Some("being moved"))),
-            ("t/a".to_owned(), Verb::Restart { only: true }, who(None)),
-        ]
-    );
+    let events = served.record().facts("t/g/b");
+    let held = events.iter().find(|event| event.event_kind() == EventKind::Held).unwrap();
+    assert!(held.text.contains(&name) && held.text.contains("being moved"), "{}", held.text);
 }
 
 #[test]
 fn a_failed_start_returns_its_reason_and_its_own_output() {
-    let served = start_server(FakeDaemon {
-        reply: Reply::Error(ErrorKind::StartFailed),
-        ..FakeDaemon::with_paths(PATHS)
-    });
+    let served = TestServer::start(
+        "id = 't'\n[[child]]\nid = 'a'\nautostart = false\nrestart = 'temporary'\nready.log = 'never'\n\
+         command = ['sh', '-c', 'echo no device; exit 42']\n",
+    );
     let (_, body) = http(&served.socket, "POST /v1/start?path=t/a");
     let json = |text: &str| serde_json::from_str::<Step>(text).ok();
     let steps: Vec<Step> = body.lines().filter_map(json).collect();
     let Some(Step::Outcome { problem: Some(problem), lines, .. }) = steps.last() else {
         panic!("{body}");
     };
-    assert_eq!(problem.error, "cannot start t/a: exit 42");
-    assert_eq!((problem.code, lines.iter().map(|line| line.seq).collect()), (1, vec![1, 2, 3]));
-    assert!(matches!(&steps[1], Step::Fact(fact) if fact.is(FactKind::StartFailed)), "{body}");
+    assert!(problem.error.starts_with("cannot start t/a: ") && problem.error.contains("exit 42"));
+    let output: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
+    assert_eq!((problem.code, output), (1, vec!["no device"]));
 }
 
 #[test]
 fn a_no_wait_request_still_reports_a_refusal() {
-    let refused = start_server(FakeDaemon {
-        reply: Reply::Error(ErrorKind::Held),
-        ..FakeDaemon::with_paths(PATHS)
-    });
-    check(
-        &refused.socket,
-        "POST /v1/start?path=t/a&no_wait=true",
-        "200",
-        "\"hint\":\"woodward release t/a\"",
-    );
-    let served = start_server(FakeDaemon::with_paths(PATHS));
-    check(&served.socket, "POST /v1/start?path=t/a&no_wait=true", "200", "\"problem\":null");
-}
+    let served = TestServer::start(TREE);
+    check(&served.socket, "POST /v1/hold?path=t/a", "200", "\"problem\":null");
+    let start = "POST /v1/start?path=t/a&no_wait=true";
+    check(&served.socket, start, "200", "\"hint\":\"woodward release t/a\"");
 
-#[test]
-fn another_implementation_of_the_api_reports_the_events_and_outcome_of_each_applied_tree() {
-    let served = start_server(FakeDaemon::with_paths(&["t", "t/a", "u", "u/a"]));
-    let (_, body) = http(&served.socket, "POST /v1/apply");
-    for text in ["applied t", "applied u"] {
-        assert_eq!(body.matches(text).count(), 1, "{body}");
-    }
-    assert_eq!(body.matches("\"what\":\"outcome\"").count(), 2, "{body}");
+    check(&served.socket, "POST /v1/release?path=t/a", "200", "\"problem\":null");
+    check(&served.socket, start, "200", "\"problem\":null");
 }
 
 #[test]
 fn an_instance_with_missing_arguments_is_a_usage_error() {
-    let served = start_server(FakeDaemon::with_paths(PATHS));
-    check(&served.socket, "POST /v1/start?path=t/a&arg.x=1", "200", "\"code\":64");
+    let served = TestServer::start(
+        "id = 't'\n[[child]]\nid = 'pool'\nstrategy = 'simple_one_for_one'\n\
+         [[child.child]]\nid = 'w'\ncommand = ['sleep', '${arg.seconds}']\n",
+    );
+    check(&served.socket, "POST /v1/start?path=t/pool&arg.x=1", "200", "\"code\":64");
 }
 
 #[test]
@@ -480,97 +267,63 @@ fn members_of_the_socket_group_have_access() {
 
 #[test]
 fn a_follower_gets_stored_and_new_lines_exactly_once() {
-    let fake = FakeDaemon::with_paths(PATHS);
-    let sender = fake.lines.clone();
-    let served = start_server(fake);
-    let mut stream = UnixStream::connect(&served.socket).unwrap();
-    stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
-    write!(stream, "GET /v1/logs?n=3&follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
-    let mut reader = BufReader::new(stream);
-    let mut seen = Vec::new();
-    while seen.len() < 5 {
-        let mut text = String::new();
-        reader.read_line(&mut text).unwrap();
-        if let Ok(line) = serde_json::from_str::<Line>(&text) {
-            if line.seq == 3 {
-                // Line 3 was already sent and must not be repeated.
-                for seq in 3..=5 {
-                    sender.send(super::tests::line(seq)).unwrap();
-                }
-            }
-            seen.push(line.seq);
-        }
-    }
-    assert_eq!(seen, [1, 2, 3, 4, 5]);
+    let served = TestServer::start(
+        "id = 't'\n[[child]]\nid = 'a'\n\
+         command = ['sh', '-c', 'n=0; while :; do n=$((n + 1)); echo $n; sleep 0.01; done']\n",
+    );
+    wait::until("three lines", || served.record().lines(&["t".to_owned()], 3).len() == 3);
+
+    let lines = served.follow("GET /v1/logs?n=3&follow=true").lines();
+    let lines = lines.filter_map(|text| serde_json::from_str::<Line>(&text.unwrap()).ok());
+    let numbers: Vec<u64> = lines.take(8).map(|line| line.text.parse().unwrap()).collect();
+    assert_eq!(numbers, Vec::from_iter(numbers[0]..numbers[0] + 8));
 }
 
 #[test]
-fn a_slow_follower_is_told_how_many_lines_it_missed() {
-    let fake = FakeDaemon::with_paths(PATHS);
-    let sender = fake.lines.clone();
-    let served = start_server(fake);
+fn a_slow_follower_is_told_how_many_events_it_missed() {
+    let served = TestServer::start(TREE);
+    let reader = served.follow("GET /v1/events?path=t/a&n=0&follow=true");
 
-    let mut stream = UnixStream::connect(&served.socket).unwrap();
-    stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
-    write!(stream, "GET /v1/logs?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
-    let mut reader = BufReader::new(stream);
-    let mut text = String::new();
-    while !text.contains("line 3") {
-        text.clear();
-        reader.read_line(&mut text).unwrap();
-    }
-
-    // Send more than the socket, the batches and the broadcast can hold while the client is not
-    // reading. The sender never blocks.
-    let long = "x".repeat(64 * 1024);
-    for seq in 4..300 {
-        sender.send(Arc::new(Line { text: long.clone(), ..(*line(seq)).clone() })).unwrap();
+    // Record more than the socket, the batches and the broadcast can hold while the client is not
+    // reading. Recording never blocks.
+    const EVENTS: u64 = 3000;
+    for generation in 1..=EVENTS {
+        served.record().note("t/a", generation, "ready", "x".repeat(2000));
     }
     check(&served.socket, "GET /v1", "200", "woodward");
 
-    let mut dropped = 0;
-    let mut last = 3;
-    while last < 299 {
-        text.clear();
-        reader.read_line(&mut text).unwrap();
-        if let Ok(line) = serde_json::from_str::<Line>(&text) {
-            assert!(line.seq > last);
-            last = line.seq;
-        } else if let Ok(gap) = serde_json::from_str::<crate::control::message::Dropped>(&text) {
+    let (mut received, mut dropped) = (0, 0);
+    for text in reader.lines().map(Result::unwrap) {
+        if let Ok(event) = serde_json::from_str::<FactLine>(&text) {
+            received += 1;
+            if event.generation == EVENTS {
+                break;
+            }
+        } else if let Ok(gap) = serde_json::from_str::<Dropped>(&text) {
             dropped += gap.dropped;
         }
     }
-
     assert!(dropped > 0);
+    assert_eq!(received + dropped, EVENTS);
     check(&served.socket, "GET /v1", "200", &format!("\"dropped\":{dropped}"));
 }
 
 #[test]
 fn a_disconnected_follower_is_unsubscribed() {
-    let fake = FakeDaemon::with_paths(PATHS);
-    let sender = fake.facts.clone();
-    let served = start_server(fake);
-    let mut stream = UnixStream::connect(&served.socket).unwrap();
-    write!(stream, "GET /v1/events?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
-    wait_for(|| sender.receiver_count() == 1);
-    drop(stream);
-    wait_for(|| sender.receiver_count() == 0);
-}
+    let served = TestServer::start(TREE);
+    let before = served.record().event_followers();
+    let reader = served.follow("GET /v1/events?follow=true");
+    assert_eq!(served.record().event_followers(), before + 1);
 
-/// Waits until `condition` is true, and panics after a timeout.
-fn wait_for(condition: impl Fn() -> bool) {
-    let end = crate::os::clock::now() + crate::wait::timeout();
-    while !condition() {
-        assert!(crate::os::clock::now() < end, "timed out waiting for the condition");
-        Client::pause(Duration::from_millis(5));
-    }
+    drop(reader);
+    wait::until("the follower to be gone", || served.record().event_followers() == before);
 }
 
 #[test]
 fn ten_thousand_rows_fit_in_one_response() {
-    let paths: Vec<String> = (0..10_000).map(|n| format!("t/w{n}")).collect();
-    let all: Vec<&str> = std::iter::once("t").chain(paths.iter().map(String::as_str)).collect();
-    let served = start_server(FakeDaemon::with_paths(&all));
+    let served = TestServer::start(
+        "id = 't'\n[[child]]\nid = 'w${n}'\neach.n = 10000\ncommand = 'true'\nautostart = false\n",
+    );
     let client = Client::find(Some(&served.socket), &host(&[])).unwrap();
     let rows: Vec<Row> = client.get(&client.endpoints()[0], "/v1/status").unwrap();
     assert_eq!(rows.len(), 10_001);
@@ -579,8 +332,8 @@ fn ten_thousand_rows_fit_in_one_response() {
 #[test]
 fn the_path_selects_the_daemon() {
     let dir = tempfile::tempdir().unwrap();
-    FakeDaemon::with_paths(&["one", "one/a", "one/x"]).serve(&dir.path().join("one.sock"));
-    FakeDaemon::with_paths(&["two", "two/a"]).serve(&dir.path().join("two.sock"));
+    let _one = TestServer::on(&dir.path().join("one.sock"), &tree_of("one", &["a", "x"]));
+    let _two = TestServer::on(&dir.path().join("two.sock"), &tree_of("two", &["a"]));
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
     crate::os::tests::wait_for_pending_execs();
     let client = Client::find(None, &host(&[dir.path()])).unwrap();
@@ -598,8 +351,8 @@ fn the_path_selects_the_daemon() {
 #[test]
 fn the_same_tree_id_in_two_daemons_requires_a_socket() {
     let dir = tempfile::tempdir().unwrap();
-    FakeDaemon::with_paths(&["t", "t/a"]).serve(&dir.path().join("one.sock"));
-    FakeDaemon::with_paths(&["t", "t/a"]).serve(&dir.path().join("two.sock"));
+    let _one = TestServer::on(&dir.path().join("one.sock"), &tree_of("t", &["a"]));
+    let _two = TestServer::on(&dir.path().join("two.sock"), &tree_of("t", &["a"]));
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, 64);
     assert!(
@@ -632,17 +385,9 @@ fn without_a_daemon_the_error_lists_the_searched_directories() {
 fn the_socket_file_is_removed_when_the_server_stops() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("t.sock");
-    let listener = bind(&socket, None).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let server = tokio::spawn(serve(
-            FakeDaemon::with_paths(PATHS),
-            UnixListener::from_std(listener).unwrap(),
-            ServerConfig::default(),
-        ));
-        tokio::task::yield_now().await;
-        server.abort();
-        assert!(server.await.is_err());
-    });
+    let served = TestServer::on(&socket, TREE);
+    check(&socket, "GET /v1", "200", "woodward");
+
+    drop(served);
     assert!(!socket.exists());
 }

@@ -96,7 +96,6 @@ pub(super) enum Reach {
 impl Engine {
     /// Returns whether an apply is in progress, so that a supervisor may still follow its previous
     /// plan.
-    #[doc(hidden)]
     pub fn is_applying(&self) -> bool {
         self.trees.iter().any(|tree| tree.applying.is_some())
     }

@@ -327,7 +327,6 @@ impl Engine {
     }
 
     /// Returns what adding this tree would do.
-    #[doc(hidden)]
     pub fn foresee_addition(&self, tree: spec::Tree) -> Vec<Prospect> {
         let root = forest::root_spec(tree);
         let path = root.id.to_string();
@@ -343,7 +342,6 @@ impl Engine {
     }
 
     /// Returns what removing this tree would do.
-    #[doc(hidden)]
     pub fn foresee_removal(&self, id: &str) -> Vec<Prospect> {
         let mut prospects = Vec::new();
         if let Some(root) = self.paths.find(id).and_then(|place| self.paths[place].child) {

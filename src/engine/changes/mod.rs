@@ -6,5 +6,4 @@ mod early_starts;
 pub(super) mod order;
 pub(super) mod rolling_restart;
 pub(super) mod second_tries;
-#[doc(hidden)]
 pub mod trial;

@@ -86,7 +86,6 @@ impl Engine {
     }
 
     /// Returns whether a rolling restart waits for the permission to stop this generation.
-    #[doc(hidden)]
     pub fn is_roll_waiting(&self, generation: Gen) -> bool {
         let roll = self
             .generations
@@ -118,7 +117,6 @@ impl Engine {
 
     /// Returns whether a routine restart of this generation has to wait so that its pool keeps
     /// serving: another instance is being restarted, or has not come back from its restart.
-    #[doc(hidden)]
     pub fn waits_for_pool(&self, now: Time, generation: Gen) -> bool {
         let Some(&child_index) = self.generations.get(&generation) else { return false };
         let node = self.node_of(child_index);

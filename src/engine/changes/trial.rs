@@ -70,13 +70,11 @@ impl Child {
 
 impl Engine {
     /// Returns the trial of a path. It has to be saved together with [`Engine::saved`].
-    #[doc(hidden)]
     pub fn trial(&self, id: PathId) -> Trial {
         self.history_of(id).trial
     }
 
     /// Returns whether a path is parked because it failed the trial of an apply.
-    #[doc(hidden)]
     pub fn has_failed_trial(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| {
             self.is_parked_on_trial(child_index)
@@ -86,7 +84,6 @@ impl Engine {
 
     /// Returns whether an apply has started a path, and none of its processes has since been ready
     /// for long enough to end the trial.
-    #[doc(hidden)]
     pub fn is_on_apply_trial(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| {
             self.is_on_trial(child_index) && !self.child[child_index].history.trial_by_operator
@@ -99,7 +96,6 @@ impl Engine {
 
     /// Returns whether an apply has started a path, or is about to, and the path has not come up
     /// yet or has failed its trial.
-    #[doc(hidden)]
     pub fn is_unfinished(&self, id: PathId) -> bool {
         let Some(child_index) =
             self.paths[id].child.filter(|&child_index| !self.is_held(child_index))

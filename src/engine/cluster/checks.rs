@@ -29,7 +29,6 @@ const PROBED: &str = "check/probed/";
 const STALE: &str = "check/stale/";
 
 /// One result of a node's checks. [`Published`] reads it back.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Check<'a> {
@@ -120,7 +119,6 @@ fn disk_name(group: &str, point: &str) -> String {
 }
 
 /// What a node has found out about the disks of a group.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct DiskReport {
@@ -146,7 +144,6 @@ impl DiskReport {
 }
 
 /// The results that a node has published. Each method reads the [`Check`] of the same name.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Published<'r>(&'r [(Name, Name)]);

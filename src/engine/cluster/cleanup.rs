@@ -85,7 +85,6 @@ impl Cleanup {
 
 impl Register {
     /// Returns the nodes on which the cleanup of a group has failed, each with the failure.
-    #[doc(hidden)]
     pub fn failed_cleanups(&self, group: &Name) -> Vec<(Name, &str)> {
         let entries = self.entries.range(Key::Avoid(group.clone(), Name::default())..);
         let of_group =
@@ -101,7 +100,6 @@ impl Register {
 
 impl Cluster {
     /// Notes that a cleanup has failed. Call it before [`super::Event::Down`].
-    #[doc(hidden)]
     pub fn note_failed_cleanup(&mut self, group: &Name, why: String) {
         self.set_cleanup(group, false, Some(why));
     }
@@ -109,7 +107,6 @@ impl Cluster {
     /// Sets whether processes or hooks of a group remain on this host, and which hook has failed.
     /// Call it at least before the first event, [`super::Event::Down`] and
     /// [`super::Event::Fired`].
-    #[doc(hidden)]
     pub fn set_cleanup(&mut self, group: &Name, is_pending: bool, failure: Option<String>) {
         let Some(i) = self.group_index(group) else { return };
         let cleanup = &mut self.local_groups[i].cleanup;
@@ -128,7 +125,6 @@ impl Cluster {
     }
 
     /// Returns the groups whose failed cleanup the embedder must forget.
-    #[doc(hidden)]
     pub fn take_forgiven_cleanups(&mut self) -> Vec<Name> {
         let mut forgiven = Vec::new();
         for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {

@@ -21,7 +21,6 @@ const REPORT_GAP: Duration = Duration::from_secs(4);
 
 impl Cluster {
     /// Notes that a killed process of a group has still not exited. Call it about once a second.
-    #[doc(hidden)]
     pub fn note_unkillable_process(&mut self, group: &Name, now: Time) {
         let Some(i) = self.group_index(group) else { return };
         let reports = &mut self.local_groups[i].unkillable;

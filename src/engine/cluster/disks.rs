@@ -100,13 +100,11 @@ impl Register {
     }
 
     /// Returns where `node` has mounted a disk of a group that it does not run.
-    #[doc(hidden)]
     pub fn mounted_disk(&self, group: &str, node: &Name) -> Option<String> {
         self.shared_mounts(group, node).first().map(|(_, place)| (*place).to_owned())
     }
 
     /// Like [`Register::mounted_disk`], but only for a mount that is stale.
-    #[doc(hidden)]
     pub fn stale_mount(&self, group: &str, node: &Name) -> Option<&str> {
         let published = Published::of(self, node);
         published
@@ -154,14 +152,12 @@ impl Placement<'_> {
 
 impl View {
     /// Returns a live node that has a stale mount of a group's disk.
-    #[doc(hidden)]
     pub fn stale_holder<'g>(&self, group: &'g Group) -> Option<&'g Name> {
         self.placement().stale_holder(group).map(|(node, _)| node)
     }
 
     /// Returns a clause if a group that has not started is waiting for a holder, or for the report
     /// of a node.
-    #[doc(hidden)]
     pub fn disk_wait(&self, group: &Group) -> Option<String> {
         let placement = self.placement();
         let (epoch, owner) = self.register.owner(&group.name)?;
@@ -199,7 +195,6 @@ impl Cluster {
     /// Sets this node's report, or `None` if the group has no disk. Call it whenever the group's
     /// epoch or the mounts have changed. Before the first event, the default report makes the
     /// other nodes wait for a real one.
-    #[doc(hidden)]
     pub fn report_disk(&mut self, group: &Name, mut report: Option<DiskReport>) {
         let Some(i) = self.group_index(group) else { return };
         let local = &mut self.local_groups[i];

@@ -44,7 +44,6 @@ enum PreparationState {
 
 impl Cluster {
     /// Sets the groups that have a service which can be busy.
-    #[doc(hidden)]
     pub fn set_busy_groups(&mut self, groups: &[Name]) {
         for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {
             local.can_be_busy = groups.contains(&group.name);
@@ -53,7 +52,6 @@ impl Cluster {
 
     /// Returns why a group is to leave this node, if [`Effect::Prepare`] is still awaited for that
     /// reason.
-    #[doc(hidden)]
     pub fn preparing_for(&self, group: &Name) -> Option<&Why> {
         let local = self
             .local_group(group)

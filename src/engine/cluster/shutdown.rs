@@ -63,7 +63,6 @@ fn is_departing(node: &Name, member: &Member) -> bool {
 
 impl Cluster {
     /// Sets the longest time that each group may take to stop.
-    #[doc(hidden)]
     pub fn set_stop_times(&mut self, times: BTreeMap<Name, Duration>) {
         self.shutdown.stop_times = times;
         self.dirty = true;
@@ -71,13 +70,11 @@ impl Cluster {
 
     /// Identifies a term whose long lease is over, although the store may not show that. The
     /// embedder keeps it across a reboot, so that this node need not wait for its own lease.
-    #[doc(hidden)]
     pub fn ended_term(&self) -> Option<(Term, u64)> {
         if self.active_term().is_none() { self.shutdown.ended } else { None }
     }
 
     /// Continues with the [`Cluster::ended_term`] of an earlier daemon.
-    #[doc(hidden)]
     pub fn resume_ended_term(&mut self, ended: Option<(Term, u64)>) {
         self.shutdown.ended = ended;
     }

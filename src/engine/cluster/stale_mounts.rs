@@ -23,7 +23,6 @@ use super::{Epoch, Name, Term};
 use std::collections::BTreeMap;
 
 /// A disk of a group that this host has mounted.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct OwnMount {
@@ -41,7 +40,6 @@ impl OwnMount {
 }
 
 /// What has happened beside one mount. The embedder keeps it for the next daemon.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct MountHistory {
@@ -69,7 +67,6 @@ impl MountHistory {
 impl Cluster {
     /// Sets the disks of a group that this host has mounted. Call it together with
     /// [`Cluster::report_disk`].
-    #[doc(hidden)]
     pub fn report_mounts(&mut self, group: &Name, mounts: Vec<OwnMount>) {
         let Some(i) = self.group_index(group) else { return };
         let known = &self.local_groups[i].mounts;
@@ -88,7 +85,6 @@ impl Cluster {
     }
 
     /// Returns the history of each mount, with its group and its mount point.
-    #[doc(hidden)]
     pub fn mount_histories(&self) -> impl Iterator<Item = (&Name, &Name, &MountHistory)> {
         let groups = self.config.groups.iter().zip(&self.local_groups);
         groups.flat_map(|(group, local)| {
@@ -98,7 +94,6 @@ impl Cluster {
 
     /// Continues a history of an earlier daemon. The first [`Cluster::report_mounts`] ends it if
     /// its mount has gone.
-    #[doc(hidden)]
     pub fn resume_mount_history(&mut self, group: &Name, point: Name, history: MountHistory) {
         if let Some(i) = self.group_index(group) {
             self.local_groups[i].mounts.insert(point, MountHistory { owner_term: None, ..history });

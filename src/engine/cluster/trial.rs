@@ -20,7 +20,6 @@ pub(super) struct Trial {
 
 impl Cluster {
     /// Puts a group that is starting on trial, if an operator has moved it here.
-    #[doc(hidden)]
     pub fn begin_trial(&mut self, group: &Name, epoch: Epoch) {
         if let Some(i) = self.group_index(group).filter(|i| self.origin(*i).is_some()) {
             self.local_groups[i].trial = Some(Trial { epoch, failure: None });
@@ -28,7 +27,6 @@ impl Cluster {
     }
 
     /// Ends a trial. A group whose services have failed goes back if its previous node can take it.
-    #[doc(hidden)]
     pub fn end_trial(&mut self, group: &Name, epoch: Epoch, result: Result<(), String>) {
         let Some(i) = self.group_index(group).filter(|i| self.is_on_trial(*i)) else { return };
         if self.local_groups[i].epoch() == Some(epoch) {

@@ -184,7 +184,6 @@ impl Engine {
 
     /// Returns since when the child at this path has failed its health checks, also under earlier
     /// engines.
-    #[doc(hidden)]
     pub fn failing_since(&self, id: PathId) -> Option<Time> {
         self.child[self.paths[id].child?].extensions.as_ref()?.failing_since
     }

@@ -173,7 +173,6 @@ impl Engine {
     }
 
     /// Returns the children whose health check must pass before a failed dependent starts again.
-    #[doc(hidden)]
     pub fn awaited_checks(&self) -> Vec<PathId> {
         let awaited = self.suspicions.waiting.iter().filter(|&(&path, dependents)| {
             self.failing_since(path).is_some() && dependents.iter().any(|&it| self.awaits(it, path))
@@ -183,7 +182,6 @@ impl Engine {
 
     /// Returns whether a failure of the child at this path would be charged to an inferred
     /// dependency, so that the child would be tried again without a count.
-    #[doc(hidden)]
     pub fn is_retried_uncounted(&self, id: PathId) -> bool {
         let Some(child_index) = self.paths[id].child else { return false };
         let child = &self.child[child_index];
@@ -196,7 +194,6 @@ impl Engine {
 
     /// Returns since when the child at this path has been down for its dependents. Failed retries
     /// do not reset that time.
-    #[doc(hidden)]
     pub fn down_since(&self, id: PathId) -> Option<Time> {
         let child_index = self.paths[id].child?;
         (!self.is_working(child_index)).then(|| self.child[child_index].last_worked(self.now))

@@ -98,7 +98,6 @@ pub fn of_failing_services(tree: &spec::Tree, failing: &[String]) -> Option<Fore
 
 impl Engine {
     /// Predicts the result of an operator's command at `now`.
-    #[doc(hidden)]
     pub fn forecast_request(&self, now: Time, id: PathId, verb: &Verb) -> Option<Forecast> {
         let mut rehearsal = Rehearsal::new(self, now, id);
         let was_at_rest = rehearsal.is_at_rest();
@@ -110,7 +109,6 @@ impl Engine {
 
     /// Predicts the result of one crash at `now`. Returns `None` unless the path is a running
     /// service.
-    #[doc(hidden)]
     pub fn forecast_crash(&self, now: Time, id: PathId) -> Option<Forecast> {
         let mut rehearsal = Rehearsal::new(self, now, id);
         let was_at_rest = rehearsal.is_at_rest();
@@ -122,7 +120,6 @@ impl Engine {
 
     /// Predicts where it ends if a service crashes whenever it is up. For a supervisor, it chooses
     /// a service below it.
-    #[doc(hidden)]
     pub fn forecast_escalation(&self, now: Time, id: PathId) -> Option<Escalation> {
         let service = self.likeliest_to_crash(id)?;
         let mut rehearsal = Rehearsal::new(self, now, service);

@@ -50,7 +50,6 @@ pub struct Supervisor {
     pub contains_failures: bool,
     /// *Beyond OTP*, with [`Order::Dependencies`]. When the supervisor stops, its children stop
     /// one at a time, in reverse list order as far as `after` allows.
-    #[doc(hidden)]
     pub stops_in_turn: bool,
     /// *Beyond OTP.* See [`Child::restart_with`].
     pub restart_with: Vec<Box<str>>,
@@ -101,7 +100,6 @@ impl Supervisor {
 
     /// Returns a function that computes [`Supervisor::restart_group`] for any child that is not a
     /// job.
-    #[doc(hidden)]
     pub fn restart_groups(&self) -> impl Fn(usize) -> Vec<usize> + use<> {
         let list = self.list();
         let followed = || positions(list, Child::restart_with);
@@ -116,7 +114,6 @@ pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
 
 /// Returns, for each child, the indices of the siblings named in its `after` or its
 /// `optional_after`.
-#[doc(hidden)]
 pub fn predecessors(children: &[Child]) -> Vec<Vec<usize>> {
     let optional = positions(children, Child::optional_after);
     after(children)
@@ -341,14 +338,12 @@ impl Worker {
     /// It is waited for without a time limit. When it exits or fails, its restart group is
     /// restarted at once, and the restart is never counted, because the failure is not this
     /// supervisor's and giving up would not repair it.
-    #[doc(hidden)]
     pub fn external(key: Key, settle: Duration) -> Worker {
         let ready = Ready { probe: true, within: None, settle };
         Worker { key, ready, limit: Some(Limit::UNCOUNTED), ..Worker::default() }
     }
 
     /// Returns whether this is an [external](Worker::external) worker.
-    #[doc(hidden)]
     pub fn is_external(&self) -> bool {
         self.limit == Some(Limit::UNCOUNTED)
     }

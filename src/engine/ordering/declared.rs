@@ -64,7 +64,6 @@ pub(crate) struct Wait {
 
 impl Engine {
     /// Returns the declared dependency that would hold back a start of the child at this path now.
-    #[doc(hidden)]
     pub fn waits_for(&self, id: PathId) -> Option<PathId> {
         let wait = self.wait_of(self.paths[id].child?)?;
         Some(self.child[wait.cause].path)

@@ -43,14 +43,12 @@ impl Engine {
     }
 
     /// Returns whether a sibling restarts with the child at this path because of `restart_with`.
-    #[doc(hidden)]
     pub fn has_followers(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| !self.followers_of(child_index).is_empty())
     }
 
     /// Returns whether the child at this path, or a supervisor above it, will not come up by
     /// itself.
-    #[doc(hidden)]
     pub fn is_down_for_good(&self, id: PathId) -> bool {
         let upwards = std::iter::successors(Some(id), |&at| Some(self.paths[at].parent));
         let mut upwards = upwards.take_while(|&at| at != FOREST);

@@ -137,14 +137,12 @@ impl Engine {
 
     /// Returns the time that a generation has to become ready, or `None` if there is no limit. For
     /// a one-shot, this includes its `runtime_max`.
-    #[doc(hidden)]
     pub fn ready_timeout(&self, generation: crate::Gen) -> Option<Duration> {
         let worker = self.child[*self.generations.get(&generation)?].worker()?;
         worker.ready.within.into_iter().chain(worker.runtime_max).min()
     }
 
     /// Returns whether a generation is being stopped because it has exceeded its `runtime_max`.
-    #[doc(hidden)]
     pub fn has_exceeded_runtime_max(&self, generation: crate::Gen) -> bool {
         self.generations.get(&generation).is_some_and(|&child_index| {
             let child = &self.child[child_index];
@@ -155,7 +153,6 @@ impl Engine {
 
     /// Returns how long the cleanup after the exit of a stopping generation may take under the
     /// deadlines of the supervisors above it, or `None` if they have none.
-    #[doc(hidden)]
     pub fn cleanup_limit(&self, generation: crate::Gen) -> Option<Duration> {
         let child_index = *self.generations.get(&generation)?;
         let has_share = self.node_of(child_index).deadline.is_some()

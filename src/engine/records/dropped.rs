@@ -16,7 +16,6 @@ pub(crate) fn is_failure(reason: Option<Reason>) -> bool {
 
 impl Engine {
     /// Returns whether the supervisor above `id` is running and has no child at that path.
-    #[doc(hidden)]
     pub fn is_dropped(&self, id: PathId) -> bool {
         let place = &self.paths[id];
         place.child.is_none()

@@ -189,7 +189,6 @@ impl Engine {
     }
 
     /// Returns whether an operator has held or stopped this path or one above it.
-    #[doc(hidden)]
     pub fn is_path_held(&self, id: PathId) -> bool {
         self.paths.is_held(id)
     }

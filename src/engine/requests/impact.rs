@@ -23,7 +23,6 @@ pub struct Impact {
 
 impl Engine {
     /// Returns what `verb` would do now, besides its effect on the child at `id` itself.
-    #[doc(hidden)]
     pub fn impact(&self, id: PathId, verb: &Verb) -> Impact {
         let Some(child_index) = self.paths[id].child else { return Impact::default() };
         let mut impact = match *verb {
@@ -120,7 +119,6 @@ impl Engine {
     }
 
     /// Returns the path `id` and those of the siblings that its restart stops or starts.
-    #[doc(hidden)]
     pub fn restarted_with(&self, id: PathId) -> Vec<PathId> {
         let Impact { starts, stops, .. } = self.impact(id, &Verb::Restart { only: false });
         let all = [id].into_iter().chain(starts).chain(stops);
@@ -128,7 +126,6 @@ impl Engine {
     }
 
     /// Returns the siblings that cannot start before the child at `id` is ready.
-    #[doc(hidden)]
     pub fn started_after(&self, id: PathId) -> Vec<PathId> {
         let Some(child_index) = self.paths[id].child else { return Vec::new() };
         let child = &self.child[child_index];

@@ -38,7 +38,6 @@ pub enum JobStatus {
 
 impl Engine {
     /// Returns whether the job at `id` can be run now.
-    #[doc(hidden)]
     pub fn job_status(&self, id: PathId) -> JobStatus {
         let child = self.paths[id].child.filter(|&child_index| self.child[child_index].summary.job);
         if self.paths.is_kept_down(id) && !self.is_parked_above(id) {

@@ -3,7 +3,6 @@
 pub(super) mod dynamic;
 pub(super) mod hold;
 pub(super) mod impact;
-#[doc(hidden)]
 pub mod job;
 pub(super) mod request;
 pub(super) mod saved_stops;

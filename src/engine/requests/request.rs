@@ -472,7 +472,6 @@ impl Engine {
 
     /// Returns whether an operator's restart of this path would be refused now, because the child
     /// is stopped or could not start again.
-    #[doc(hidden)]
     pub fn refuses_restart(&self, id: PathId, only: bool) -> bool {
         let cannot_come_back = |child_index: ChildIndex| {
             let child = &self.child[child_index];
@@ -484,7 +483,6 @@ impl Engine {
     }
 
     /// Returns the error with which an operator's restart of this path would be refused now.
-    #[doc(hidden)]
     pub fn refusal_of_restart(&self, id: PathId, only: bool) -> Option<ErrorKind> {
         if self.node_at(self.paths[id].parent).is_none() {
             return Some(ErrorKind::Noproc);

@@ -30,7 +30,6 @@ impl Engine {
     }
 
     /// Returns the known paths that are not marked as stopped although their stop is saved.
-    #[doc(hidden)]
     pub fn unenforced_saved_stops(&self) -> Vec<String> {
         let is_unenforced =
             |path: &&String| self.paths.find(path).is_some_and(|at| !self.paths[at].is_stopped());

@@ -1302,8 +1302,7 @@ fn a_job_whose_start_was_lost_with_the_daemon_can_run_again() {
     let tree = "supervisor t\nworker t/j oneshot job key=1";
     let mut old = ScriptRunner::new(tree);
     old.input("boot");
-    let job = old.engine.find("t/j").expect("the job is planned");
-    old.engine.run_job(old.now, job, &mut Vec::new());
+    old.engine.step(old.now, woodward_engine::Input::RunJob("t/j".into()), &mut Vec::new());
     let new = old.succeed(tree);
     let job = new.engine.find("t/j").expect("the job is planned");
     assert_eq!(new.engine.job_status(job), woodward_engine::job::JobStatus::Idle);

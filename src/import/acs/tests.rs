@@ -2,6 +2,19 @@
 
 use super::model::{Host, Lang};
 use super::*;
+use crate::tree::Severity;
+
+/// Reads a deployment and returns it with its warnings. On failure, returns all errors and
+/// warnings.
+fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnostic>> {
+    let mut report = Report::default();
+    let deployment = read_deployment(&mut report, input);
+    let (_, diagnostics) = report.finish();
+    if diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
+        return Err(diagnostics);
+    }
+    Ok((deployment, diagnostics))
+}
 
 fn file(path: &str, text: &str) -> File {
     File { path: path.to_owned(), shown: path.to_owned(), bytes: text.as_bytes().to_vec() }

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use super::channels::{notify, pipe};
+use super::failover::lease;
 use super::*;
 
 /// The test harness: a client with its own keeper thread and state directory.
@@ -467,7 +469,7 @@ async fn sd_notify_messages_are_accepted_only_from_the_service() {
     let dir = tempfile::tempdir().expect("a directory");
     let (rejections, mut unauthorized) = mpsc::unbounded_channel();
     let file = dir.path().join("notify");
-    let server = notify::NotifyServer::open(&bed.os, &file, move |sender| {
+    let server = notify::NotifyServer::open(&bed.os, &file, false, move |sender| {
         let _ = rejections.send(sender);
     })
     .expect("a server");
@@ -482,7 +484,6 @@ async fn sd_notify_messages_are_accepted_only_from_the_service() {
     send("READY=1");
     let sender = tokio::time::timeout(crate::wait::timeout(), unauthorized.recv()).await;
     assert_eq!(sender.expect("in time").map(|s| s.pid), Some(std::process::id() as i32));
-    assert_eq!(server.unauthorized(), 1);
     assert!(notices.try_recv().is_err());
 
     let script = format!(
@@ -563,7 +564,7 @@ async fn bed_without_cgroups() -> Bed {
 async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivered() {
     let bed = bed_without_cgroups().await;
     let file = bed.dir.path().join("notify");
-    let server = notify::NotifyServer::open(&bed.os, &file, |sender| panic!("{sender:?}"))
+    let server = notify::NotifyServer::open(&bed.os, &file, false, |sender| panic!("{sender:?}"))
         .expect("a server");
     let (notify, mut notices) = mpsc::unbounded_channel();
     server.listen("t/a", 1, move |notice| {

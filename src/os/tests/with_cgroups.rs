@@ -1,6 +1,7 @@
 //! Tests of the client that need to create cgroups.
 
 use super::*;
+use crate::os::cgroups::pressure;
 
 impl Bed {
     /// Runs a first generation that kills itself, and returns its cgroup.
@@ -150,22 +151,6 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
             !same || own < all / 2,
             "{path}: what the one before has used is not its: {own} of {all}"
         );
-
-        if path == "t/crash" {
-            bed.os.move_to_legacy_layout();
-            let group = cgroup::group_of(&pid.to_string()).expect("version 2");
-            assert!(group.ends_with("/t/crash/2"), "where the first release looks: {group}");
-
-            // The downgrade does not happen, so the next daemon is the current version.
-            let cgroups = bed.os.client.cgroups.as_ref().expect("version 2");
-            let found = cgroups.existing_groups(std::iter::once((path, 2)));
-            assert!(
-                found[0].directory().ends_with("t/crash/2") && !found[0].is_empty(),
-                "{found:?}"
-            );
-            // SAFETY: this kills a process that the test started.
-            unsafe { libc::kill(pid, libc::SIGKILL) };
-        }
 
         bed.os.kill(path, 2);
         events.emptied().await;

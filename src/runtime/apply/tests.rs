@@ -5,6 +5,7 @@ use super::*;
 use crate::os::{self, Os};
 use crate::plan::Plan;
 use crate::record::{Places, Record};
+use crate::runtime::changes::Terms;
 use crate::runtime::embedding::task::Tasks;
 use crate::runtime::faults::Faults;
 use crate::runtime::hosts::groups::Groups;
@@ -130,8 +131,9 @@ async fn no_tree_changes_if_one_tree_is_refused() {
 
     write("s", 1001, "");
     write("t", 1001, "[failover]\nnodes = [\"h1\", \"h2\"]\ngate = false");
-    let refused = handle.apply(None, Vec::new(), false, Who::default()).await.err();
-    let refused = refused.expect("t cannot get a [failover] while it runs").to_string();
+    let apply = Operation::Wanted(Wanted::File(None, Vec::new()));
+    let refused = handle.changes().submit(apply, Terms::default()).switched().await.err();
+    let refused = refused.expect("t cannot get a [failover] while it runs").failure.message;
     assert!(
         refused.starts_with("cannot apply t: ") && refused.ends_with("nothing was changed"),
         "{refused}"

@@ -10,7 +10,7 @@ use super::hosts::groups::Groups;
 use super::recovery::applied::Applied;
 use super::{Ends, Handle, Input, KernelConfig, Who};
 use crate::os::{self, Os};
-use crate::record::events::kinds::FactKind;
+use crate::record::events::kinds::EventKind;
 use crate::record::view::{Row, State};
 use crate::record::{Places, Record};
 use crate::tree::{self, Options};
@@ -118,7 +118,7 @@ async fn a_worker_panic_is_recorded_and_the_service_keeps_running() {
                 .record()
                 .facts("t/a")
                 .iter()
-                .filter(|fact| fact.is(FactKind::WorkerFailed))
+                .filter(|fact| fact.event_kind() == EventKind::WorkerFailed)
                 .count()
                 == n
         };
@@ -146,7 +146,7 @@ async fn repeated_worker_panics_kill_and_restart_the_service() {
                 .record()
                 .facts("t/a")
                 .iter()
-                .filter(|fact| fact.is(FactKind::WorkerFailed))
+                .filter(|fact| fact.event_kind() == EventKind::WorkerFailed)
                 .count()
                 == n
         };
@@ -180,8 +180,8 @@ shutdown = "10ms"
     let _caller = std::os::unix::net::UnixStream::connect(&socket).unwrap();
     let is_recorded = |handle: &Handle| {
         let facts = handle.record().facts("t/s");
-        facts.iter().any(|fact| fact.is(FactKind::HookFailed))
-            && facts.iter().any(|fact| fact.is(FactKind::Rests))
+        facts.iter().any(|fact| fact.event_kind() == EventKind::HookFailed)
+            && facts.iter().any(|fact| fact.event_kind() == EventKind::Rests)
     };
     bed.wait("its rest", is_recorded).await;
     assert_eq!(bed.row("t/s").restarts, 0);
@@ -222,7 +222,7 @@ async fn no_event_of_today_needs_the_decoder_of_earlier_releases() {
     ] {
         let bed = TestRuntime::start(&format!("{group}[[child]]\nid = 'c'\n{keys}")).await;
         let has_ended = |handle: &Handle| {
-            handle.record().facts("t").iter().any(|it| it.is(FactKind::TreeEnded))
+            handle.record().facts("t").iter().any(|it| it.event_kind() == EventKind::TreeEnded)
         };
         bed.wait(keys, has_ended).await;
         check(&bed.handle, kind);
@@ -254,7 +254,7 @@ async fn the_view_catches_up_with_a_received_event() {
         kill(bed.row("t/a").pid.unwrap());
         let ready = loop {
             let fact = facts.recv().await.unwrap();
-            if fact.is(FactKind::Ready) {
+            if fact.event_kind() == EventKind::Ready {
                 break fact;
             }
         };
@@ -351,7 +351,12 @@ impl TestRuntime {
     }
 
     fn failures(handle: &Handle) -> usize {
-        handle.record().facts("").iter().filter(|fact| fact.is(FactKind::KernelFailed)).count()
+        handle
+            .record()
+            .facts("")
+            .iter()
+            .filter(|fact| fact.event_kind() == EventKind::KernelFailed)
+            .count()
     }
 
     async fn wait_for_failures(&self, n: usize) {

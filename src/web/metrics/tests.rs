@@ -3,6 +3,10 @@
 use super::*;
 use crate::util::report::Code;
 
+pub(in crate::web) fn text(reading: &Told) -> String {
+    text_with_absent(reading, &Report::default(), Format::Openmetrics)
+}
+
 fn responses(path: &str) -> Told {
     let row = serde_json::json!({
         "path": path, "kind": "service", "state": "parked", "pid": null, "generation": 3, "restarts": 2,

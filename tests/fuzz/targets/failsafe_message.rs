@@ -1,6 +1,6 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
-    woodward::fuzz::failsafe_message,
+    woodward::internal::fuzz::failsafe_message,
     data
 ));

@@ -4,14 +4,14 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use woodward::tree::outline::{children, groups, waves};
-use woodward::tree::{self, Plan};
-use woodward::units::native::spelled;
-use woodward::units::read::import;
-use woodward::units::read::lint::lint;
-use woodward::units::read::load::Entry;
-use woodward::units::read::{SearchPath, UnitGraph};
-use woodward::units::{self, Mode, Options, Release, Scope, manifest};
+use woodward::internal::tree::outline::{children, waves};
+use woodward::internal::tree::{self, Plan};
+use woodward::internal::units::native::spelled;
+use woodward::internal::units::read::Entry;
+use woodward::internal::units::read::import;
+use woodward::internal::units::read::lint::lint;
+use woodward::internal::units::read::{SearchPath, UnitGraph};
+use woodward::internal::units::{self, Mode, Options, Release, Scope, manifest};
 use woodward_engine::spec::{Child, Kind, Restart, Shutdown, Supervisor};
 
 use crate::support::bed::repository;
@@ -97,7 +97,7 @@ fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut Str
     writeln!(out, "{path}: {names:?}, waves {:?}, {limits}, {:?}", waves(spec), spec.retry_after)
         .expect("text");
     // A temporary child's exit restarts no sibling, so it cannot reveal the strategy.
-    for (at, group) in groups(spec).iter().enumerate() {
+    for (at, group) in (0..spec.list().len()).map(spec.restart_groups()).enumerate() {
         let lasting: Vec<&str> = group
             .iter()
             .filter(|other| **other == at || list[**other].restart != Restart::Temporary)

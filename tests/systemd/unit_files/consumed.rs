@@ -1,10 +1,10 @@
 //! Tests that `units import` drops no line in silence: an unknown line is reported, and a changed
 //! value changes the tree or the report.
 
-use woodward::units::read::import::{self, Imported};
-use woodward::units::read::load::Entry;
-use woodward::units::read::{SearchPath, UnitGraph, keys};
-use woodward::units::{Release, manifest};
+use woodward::internal::units::read::Entry;
+use woodward::internal::units::read::import::{self, Imported};
+use woodward::internal::units::read::{SearchPath, UnitGraph, keys};
+use woodward::internal::units::{Release, manifest};
 
 const RELEASE: Release = Release(257);
 
@@ -236,12 +236,15 @@ fn a_drop_in_or_an_edit_of_a_generated_unit_is_reported() {
     let files = manifest::files(
         &plan,
         &options,
-        &woodward::units::generate(&plan, &options).expect("units"),
+        &woodward::internal::units::generate(&plan, &options).expect("units"),
     );
     let import = |edited: &str, drop_in: Option<(String, String)>| {
         let texts = files.iter().flat_map(|file| {
             let edit = if file.name == edited { "[Unit]\nAfter=other.service" } else { "[Unit]" };
-            woodward::units::native::spelled::out(&file.name, &file.text.replace("[Unit]", edit))
+            woodward::internal::units::native::spelled::out(
+                &file.name,
+                &file.text.replace("[Unit]", edit),
+            )
         });
         import_files(texts.chain(drop_in))
     };

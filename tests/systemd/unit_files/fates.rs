@@ -5,10 +5,10 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use woodward::units::Release;
-use woodward::units::read::import::group;
-use woodward::units::read::lint::lint;
-use woodward::units::read::{SearchPath, UnitGraph, load::Entry};
+use woodward::internal::units::Release;
+use woodward::internal::units::read::import::group;
+use woodward::internal::units::read::lint::lint;
+use woodward::internal::units::read::{SearchPath, UnitGraph, Entry};
 
 use crate::support::wait;
 use crate::systemd::units::bed::Bed;
@@ -395,7 +395,7 @@ fn parsed_values_match_what_systemctl_shows() {
                 .and_then(|(_, rest)| rest.split_once(" ; ignore_errors"));
             let Some((argv, _)) = argv else { continue };
             let ours = unit.commands("Service", "ExecStart");
-            let shown = |argv: &[woodward::units::read::Word]| {
+            let shown = |argv: &[woodward::internal::units::read::Word]| {
                 let words: Vec<String> =
                     argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
                 words.join(" ")

@@ -8,11 +8,11 @@ mod fates;
 use std::fs;
 use std::path::Path;
 
-use woodward::tree::Severity;
-use woodward::units::Release;
-use woodward::units::read::import;
-use woodward::units::read::lint::{self, lint};
-use woodward::units::read::{Loaded, SearchPath, UnitGraph, keys, load::Entry};
+use woodward::internal::tree::Severity;
+use woodward::internal::units::Release;
+use woodward::internal::units::read::import;
+use woodward::internal::units::read::lint::{self, lint};
+use woodward::internal::units::read::{Loaded, SearchPath, UnitGraph, keys, Entry};
 
 use super::units::release;
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use woodward::units::{Deviation, Options, Scope};
+use woodward::internal::units::{Deviation, Options, Scope};
 
 use super::bed::{AT_REST, Bed};
 use crate::support::bed::repository;
@@ -689,7 +689,7 @@ fn deviation_waits_for_parked() {
 fn deviation_no_apply_first() {
     let tree = script("true", "kind = \"oneshot\"\napply_first = true");
     render_with_deviation(Deviation::NoApplyFirst, "t/a", &tree, super::options());
-    let auto = Options { mode: woodward::units::Mode::Auto, ..super::options() };
+    let auto = Options { mode: woodward::internal::units::Mode::Auto, ..super::options() };
     let choices = super::render_with(&super::plan("t", &tree), &auto).choices;
-    assert_eq!(choices[0].mode, woodward::units::Mode::Supervised);
+    assert_eq!(choices[0].mode, woodward::internal::units::Mode::Supervised);
 }

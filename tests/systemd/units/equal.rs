@@ -1,6 +1,6 @@
 //! Decides whether the native units and woodward behaved the same.
 
-use woodward::units::{Deviates, Deviation};
+use woodward::internal::units::{Deviates, Deviation};
 use woodward_engine::spec::Restart;
 
 use super::incident::{Incident, IncidentHistory};

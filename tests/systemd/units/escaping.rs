@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use woodward::tree::{Stdin, WorkerPlan};
-use woodward::units::{Options, Rendering, Unit, names, readiness, service};
+use woodward::internal::tree::{Stdin, WorkerPlan};
+use woodward::internal::units::{Options, Rendering, Unit, names, readiness, service};
 use woodward_engine::spec;
 
 use super::bed::Bed;
@@ -253,7 +253,7 @@ fn commands_and_environments_arrive_as_they_were_written() {
     let options = Options { source: format!("/proof/{source}").into(), ..super::options() };
     let cases: Vec<Case> = (0..count).map(|n| case(n, &bin, &mut random)).collect();
     let units: Vec<Unit> = cases.iter().map(|case| unit(case, &options)).collect();
-    woodward::units::refuse(&Rendering { units: units.clone(), ..Rendering::default() })
+    woodward::internal::units::refuse(&Rendering { units: units.clone(), ..Rendering::default() })
         .expect("nothing is refused");
     for unit in &units {
         fs::write(bed.path().join("units").join(&unit.name), unit.to_string()).expect("written");

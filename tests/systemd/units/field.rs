@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::thread::sleep;
 use std::time::Duration;
 
-use woodward::units::Deviates;
+use woodward::internal::units::Deviates;
 
 use super::bed::Bed;
 use super::equal::{allows, differences};

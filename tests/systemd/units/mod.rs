@@ -50,8 +50,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use woodward::tree::{self, Plan};
-use woodward::units::{self, Mode, Options, Release, Rendering, Scope};
+use woodward::internal::tree::{self, Plan};
+use woodward::internal::units::{self, Mode, Options, Release, Rendering, Scope};
 
 use self::bed::Bed;
 use self::field::{Against, Case, Verdict};

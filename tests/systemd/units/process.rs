@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use woodward::units::template;
+use woodward::internal::units::template;
 
 use super::bed::Bed;
 use crate::support::bed::{program as program_of_woodward, repository};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use woodward::tree::Plan;
+use woodward::internal::tree::Plan;
 use woodward_engine::spec::{
     Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor,
 };

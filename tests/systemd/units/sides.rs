@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use woodward::units::names;
+use woodward::internal::units::names;
 
 use super::bed::Bed;
 

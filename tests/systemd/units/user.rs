@@ -1,6 +1,6 @@
 //! Tests of native units under a user manager.
 
-use woodward::units::{Options, Scope};
+use woodward::internal::units::{Options, Scope};
 
 use super::bed::Bed;
 

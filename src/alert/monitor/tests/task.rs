@@ -5,7 +5,7 @@ use woodward_engine::Verb;
 use crate::alert::monitor::{Monitor, Options};
 use crate::alert::{Alerter, Settings};
 use crate::record::Who;
-use crate::record::events::kinds::{EventKind, FactKind};
+use crate::record::events::kinds::EventKind;
 use crate::runtime::Handle;
 use crate::runtime::tests::{TestRuntime, is_up, kill};
 
@@ -34,7 +34,7 @@ limit = { intensity = 0, period = "1m", exhausted = "park" }
     let mut facts = bed.handle.record().follow_facts();
     bed.handle.request("t/b", Verb::Restart { only: true }, Who::default()).await.unwrap();
     kill(bed.row("t/b").pid.unwrap());
-    while !facts.recv().await.unwrap().is(FactKind::Parked) {}
+    while facts.recv().await.unwrap().event_kind() != EventKind::Parked {}
     monitor.list().await.unwrap();
 
     let has_opened = |handle: &Handle| {

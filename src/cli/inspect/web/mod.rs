@@ -149,8 +149,7 @@ fn serve(
         // There may be no service manager to notify.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
 
-        let served =
-            server::serve(connections, access, Live::with_history(socket, host, history)).await;
+        let served = server::serve(connections, access, Live::new(socket, host, history)).await;
         served.map_err(|error| {
             Failure::new(Code::Failed, format!("cannot continue serving: {error}"))
         })?;

@@ -67,7 +67,6 @@ struct Preview<'a> {
 impl Engine {
     /// Returns the running services that an apply would postpone, or keep down for more than their
     /// own restart. `already_run` has the one-shots that the embedder will run before the apply.
-    #[doc(hidden)]
     pub fn foresee_waits(
         &self,
         path: &str,

@@ -99,7 +99,6 @@ pub struct Look {
 }
 
 /// The state of a unit to which the failures of a child can be charged.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Dependency {
@@ -120,7 +119,6 @@ impl Dependency {
 }
 
 /// Why systemd starts a child again.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Origin {
@@ -135,14 +133,12 @@ pub enum Origin {
 impl Look {
     /// Returns the time until which the exit of a dependency can still turn out to be the cause of
     /// the last crash.
-    #[doc(hidden)]
     pub fn blame_deadline(&self) -> Time {
         self.down + GRACE
     }
 
     /// Returns whether the last run has lasted so long without a missing dependency that it may not
     /// need it.
-    #[doc(hidden)]
     pub fn is_independent_of(&self, dependency: Dependency, started_at: Time) -> bool {
         let has_lasted = |since: Time| self.left.since(since.max(self.ready)) >= INDEPENDENCE;
 
@@ -187,7 +183,6 @@ impl Account {
     /// Makes the next [`Account::notice`] count a child's restart among those of its supervisor,
     /// although the child has a limit in its terms. That limit stands for the supervisor's
     /// while the child is on trial.
-    #[doc(hidden)]
     pub fn share_limit(&mut self, name: &str) {
         self.members.entry(name.to_owned()).or_default().shares_limit = true;
     }
@@ -207,7 +202,6 @@ impl Account {
 
     /// Like [`Account::notice`], but the restarts of the children in `excused` count toward no
     /// limit or backoff.
-    #[doc(hidden)]
     pub fn notice_excusing(
         &mut self,
         asked: &str,
@@ -251,7 +245,6 @@ impl Account {
     }
 
     /// Returns the children whose restarts the next [`Account::notice`] would record.
-    #[doc(hidden)]
     pub fn unnoticed(&self, asked: &str, looks: &BTreeMap<String, Look>) -> Vec<String> {
         let has_crashed = |(name, member): &(&String, &ChildRecord)| {
             looks.get(*name).is_some_and(|look| member.has_new_crash(look, *name == asked))
@@ -261,7 +254,6 @@ impl Account {
 
     /// Returns whether [`Account::notice_excusing`] would park a child or make the supervisor give
     /// up.
-    #[doc(hidden)]
     pub fn would_exceed(
         &self,
         asked: &str,
@@ -279,7 +271,6 @@ impl Account {
 
     /// Returns whether the crash of a child is charged to a dependency that is down, or has
     /// restarted under it.
-    #[doc(hidden)]
     pub fn is_blameless(
         &self,
         name: &str,
@@ -296,7 +287,6 @@ impl Account {
     }
 
     /// Returns why a child asks to start. Call this before [`Account::answer`].
-    #[doc(hidden)]
     pub fn origin(&self, name: &str, looks: &BTreeMap<String, Look>) -> Origin {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return Origin::Request;
@@ -323,7 +313,6 @@ impl Account {
     }
 
     /// Records that a child which had to wait for its dependencies starts now.
-    #[doc(hidden)]
     pub fn note_start(&mut self, name: &str, now: Time) {
         if let Some(member) = self.members.get_mut(name) {
             member.started_at = now;
@@ -418,14 +407,12 @@ impl Account {
     }
 
     /// Returns when a child was last allowed to start, or `None` if it has not been started.
-    #[doc(hidden)]
     pub fn started_at(&self, name: &str) -> Option<Time> {
         self.members.get(name).map(|member| member.started_at)
     }
 
     /// Returns whether the backoff of one of these children still lasts. A manual start ends it
     /// early.
-    #[doc(hidden)]
     pub fn is_in_backoff(&self, names: &[String], now: Time) -> bool {
         names
             .iter()

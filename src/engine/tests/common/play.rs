@@ -279,7 +279,7 @@ impl ScriptRunner {
         let rows = self.engine.rows();
         let trials =
             rows.iter().map(|row| (self.engine.path(row.path), self.engine.trial(row.path)));
-        next.engine.expect_trials(trials.collect());
+        next.engine.step(self.now, Input::ExpectTrials(trials.collect()), &mut Vec::new());
         let alive = self
             .running
             .iter()

@@ -1,6 +1,7 @@
 //! An apply keeps the order of the tree across groups.
 
 use crate::play::ScriptRunner;
+use woodward_engine::Input;
 use woodward_engine::trial::Trial;
 
 /// Returns the tree with these children, in which `KEY` stands for a key that the apply changes.
@@ -476,7 +477,11 @@ fn a_step_that_has_run_holds_nothing_back() {
                 "{step}; worker t/slow KEY shutdown=60000 {after}; worker t/web KEY {after}"
             );
             let mut stage = check(root, &children, &format!("boot, {path} exit 0"), &[]);
-            stage.engine.expect_trials(vec![(format!("t/{path}"), Trial::AlreadyRun)]);
+            stage.engine.step(
+                stage.now,
+                Input::ExpectTrials(vec![(format!("t/{path}"), Trial::AlreadyRun)]),
+                &mut Vec::new(),
+            );
 
             for input in ["apply of new", "web exit 0"] {
                 stage.input(input);
@@ -494,7 +499,11 @@ fn a_step_that_has_run_does_not_run_again_with_a_postponed_sibling() {
          worker t/app/db KEY; worker t/app/step {MIGRATION}"
     );
     let mut stage = check("", &children, "boot, g/m exit 0, app/step exit 0", &[]);
-    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+    stage.engine.step(
+        stage.now,
+        Input::ExpectTrials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]),
+        &mut Vec::new(),
+    );
 
     let steps = [
         ("apply of new", "start g/m"),
@@ -512,7 +521,11 @@ fn a_step_that_has_run_does_not_run_again_in_an_apply_that_takes_over() {
          worker t/search KEY; worker t/front KEY optional_after=search"
     );
     let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
-    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+    stage.engine.step(
+        stage.now,
+        Input::ExpectTrials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]),
+        &mut Vec::new(),
+    );
 
     let inputs = "apply of new, search exit 0, cache exit 0, cache started, apply of new, \
          search started, front exit 0, front started, app/db exit 0, app/db started";
@@ -529,7 +542,11 @@ fn apply_with_new_early_step() -> ScriptRunner {
     let after = format!("{before}; worker t/app/step {MIGRATION}");
     stage.add_plan("new", &tree(GRAPH, &after, "key=1"));
     stage.add_plan("newer", &tree(GRAPH, &after, "key=2"));
-    stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+    stage.engine.step(
+        stage.now,
+        Input::ExpectTrials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]),
+        &mut Vec::new(),
+    );
 
     let steps = [
         ("apply of new, cache exit 0", "ask cache 5000, start cache"),
@@ -567,7 +584,11 @@ fn a_service_that_restarts_with_a_step_that_has_run_does_not_wait_for_an_unrelat
              worker t/search KEY; worker t/front KEY optional_after=search"
         );
         let mut stage = check(GRAPH, &children, "boot, app/step exit 0", &[]);
-        stage.engine.expect_trials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]);
+        stage.engine.step(
+            stage.now,
+            Input::ExpectTrials(vec![("t/app/step".to_owned(), Trial::AlreadyRun)]),
+            &mut Vec::new(),
+        );
 
         output_after(&mut stage, "apply of new, search exit 0, cache exit 0, app/web exit 0");
         play(&mut stage, &[("cache started", "start app/web")]);
@@ -578,7 +599,11 @@ fn a_service_that_restarts_with_a_step_that_has_run_does_not_wait_for_an_unrelat
 fn a_service_waits_for_the_dependency_of_a_step_that_has_run() {
     let children = format!("worker t/db KEY; {STEP} after=db; worker t/web KEY after=step");
     let mut stage = check(GRAPH, &children, "boot, step exit 0", &[]);
-    stage.engine.expect_trials(vec![("t/step".to_owned(), Trial::AlreadyRun)]);
+    stage.engine.step(
+        stage.now,
+        Input::ExpectTrials(vec![("t/step".to_owned(), Trial::AlreadyRun)]),
+        &mut Vec::new(),
+    );
 
     let steps = [
         ("apply of new, web exit 0, at 2000", "ask web 5000, ask db 5000"),

@@ -2,6 +2,7 @@
 //! service.
 
 use crate::play::{ScriptRunner, check, check_apply};
+use woodward_engine::Input;
 use woodward_engine::view::State;
 
 const BOOT: &str = "boot => open t, start q
@@ -270,8 +271,16 @@ fn only_a_tree_without_trials_retries_the_failed_starts_of_an_apply() {
     for (has_trials, expected) in [(true, "parked a"), (false, "restart a 1, start a")] {
         let mut stage = ScriptRunner::new(&tree);
         stage.add_plan("new", &tree.replace("t/a", "t/a key=1"));
-        stage.engine.use_trials("t", false);
-        stage.engine.use_trials("t", has_trials);
+        stage.engine.step(
+            stage.now,
+            Input::UseTrials { tree: "t".into(), enabled: false },
+            &mut Vec::new(),
+        );
+        stage.engine.step(
+            stage.now,
+            Input::UseTrials { tree: "t".into(), enabled: has_trials },
+            &mut Vec::new(),
+        );
         for step in ["boot", "apply of new", "a exit 0", "a started"] {
             stage.input(step);
         }

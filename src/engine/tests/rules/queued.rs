@@ -74,7 +74,11 @@ fn a_delay_of_the_embedder_is_not_a_stuck_queue() {
     }
     runner.take_output();
     runner.now = Time(2000);
-    runner.engine.excuse_queue(runner.now, Duration::from_millis(1950));
+    runner.engine.step(
+        runner.now,
+        Input::ExcuseQueue(Duration::from_millis(1950)),
+        &mut Vec::new(),
+    );
     for (input, output) in
         [("at 2000", ""), ("a launched", ""), ("at 2299", ""), ("at 2300", "kill a")]
     {

@@ -40,7 +40,7 @@ fn facts(rows: &[Row<'_>]) -> Vec<FactLine> {
 }
 
 fn figures(rows: &[Row<'_>], now: u64, live: bool) -> Availability {
-    availability(&Asked { facts: &facts(rows), path: "", since: None, now: now * 1000, live })
+    availability(&Replay { facts: &facts(rows), path: "", since: None, now: now * 1000, live })
 }
 
 fn row<'a>(all: &'a Availability, path: &str) -> &'a Figures {
@@ -530,7 +530,7 @@ fn targets_are_evaluated_over_the_recorded_part_of_each_window() {
         (86_400, 2, "t/a", "ended", CRASH),
         (86_400 + 60, 2, "t/a", "ready", NONE),
     ]);
-    let all = availability(&Asked {
+    let all = availability(&Replay {
         facts: &facts,
         path: "t/a",
         since: None,
@@ -563,11 +563,11 @@ fn targets_are_evaluated_over_the_recorded_part_of_each_window() {
 fn only_the_requested_period_is_counted() {
     let rows =
         facts(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 2, "t/a", "ready", NONE)]));
-    let asked = Asked { facts: &rows, path: "t/a", since: Some(25_000), now: 125_000, live: true };
+    let asked = Replay { facts: &rows, path: "t/a", since: Some(25_000), now: 125_000, live: true };
     let all = availability(&asked);
     assert_eq!((all.rows.len(), all.since), (1, 25_000));
     check(&all, "t/a", [95, 5, 0, 0], 1);
-    let later = availability(&Asked { since: Some(40_000), ..asked });
+    let later = availability(&Replay { since: Some(40_000), ..asked });
     check(&later, "t/a", [85, 0, 0, 0], 0);
 }
 
@@ -609,7 +609,7 @@ fn a_start_that_becomes_a_problem_is_an_outage_of_everything_that_waits_for_it()
     facts.push(opened.with("problem", "down").with("since", 0).with("affected", vec!["t/b"]));
 
     let all =
-        availability(&Asked { facts: &facts, path: "", since: None, now: 100_000, live: true });
+        availability(&Replay { facts: &facts, path: "", since: None, now: 100_000, live: true });
     for path in ["t", "t/a", "t/b"] {
         check(&all, path, [0, 100, 0, 0], 1);
         assert_eq!(causes(&all, path), ["1 t/a It hangs"]);

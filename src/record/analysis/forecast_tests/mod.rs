@@ -11,7 +11,7 @@ use woodward_engine::forecast::{Change, Forecast, crash_effects};
 use woodward_engine::spec::{Kind, Tree};
 
 use crate::plan::outline::children_by_path;
-use crate::record::analysis::availability::{Asked, availability};
+use crate::record::analysis::availability::{Replay, availability};
 use crate::record::format::{is_within, leaf, parent};
 use trees::Random;
 use world::{Service, World};
@@ -201,7 +201,7 @@ fn check_restarts(world: &World, before: &Before, context: &str) {
 
 /// Checks the figures for the time of one step, wherever nothing was left down by an earlier step.
 fn check_availability(world: &World, before: &Before, is_fault: bool, context: &str) {
-    let asked = Asked {
+    let asked = Replay {
         facts: &world.facts,
         path: "",
         since: Some(before.at),

@@ -804,7 +804,7 @@ mod tests {
         let mut checked = 0;
         while let Some(supervisor) = supervisors.pop() {
             let children = crate::plan::outline::children(supervisor);
-            for (child, group) in children.iter().zip(crate::plan::outline::groups(supervisor)) {
+            for (child, group) in children.iter().zip((0..).map(supervisor.restart_groups())) {
                 let spec = match &child.kind {
                     Kind::Worker(spec) => spec,
                     Kind::Supervisor(inner) => {

@@ -1,3 +1,0 @@
-//! The names of version 0.1, for programs that were written against it.
-
-pub use super::Setting as Said;
