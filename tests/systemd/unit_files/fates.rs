@@ -1,14 +1,13 @@
 //! Checks on a real systemd that the effects predicted by lint and import really happen.
 
 use std::fs;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
 use woodward::internal::units::Release;
 use woodward::internal::units::read::import::group;
 use woodward::internal::units::read::lint::lint;
-use woodward::internal::units::read::{SearchPath, UnitGraph, Entry};
+use woodward::internal::units::read::{Entry, SearchPath, UnitGraph};
 
 use crate::support::wait;
 use crate::systemd::units::bed::Bed;
@@ -373,8 +372,7 @@ fn a_crash_restarts_the_units_that_import_predicts() {
 
 #[test]
 fn parsed_values_match_what_systemctl_shows() {
-    let stock = Path::new(super::STOCK);
-    let search_path = super::search_path(stock);
+    let search_path = super::stock();
     let names: Vec<String> =
         search_path.units(0).filter(|name| name.ends_with(".service")).map(str::to_owned).collect();
     let mut bed = Bed::up();

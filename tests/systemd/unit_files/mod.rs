@@ -5,28 +5,62 @@ mod behaviour;
 mod consumed;
 mod fates;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use woodward::internal::tree::Severity;
 use woodward::internal::units::Release;
 use woodward::internal::units::read::import;
 use woodward::internal::units::read::lint::{self, lint};
-use woodward::internal::units::read::{Loaded, SearchPath, UnitGraph, keys, Entry};
+use woodward::internal::units::read::{Entry, Loaded, SearchPath, UnitGraph, keys};
 
 use super::units::release;
 
 /// The directory of this machine's stock units.
 const STOCK: &str = "/usr/lib/systemd/system";
 
+/// The packages whose units are read. `tests/needs` installs them, whereas the other units in
+/// `STOCK` differ from host to host.
+const PACKAGES: [&str; 8] = [
+    "dbus",
+    "e2fsprogs",
+    "nginx-common",
+    "openssh-server",
+    "postgresql-common",
+    "redis-server",
+    "systemd",
+    "util-linux",
+];
+
+/// Loads the units of `PACKAGES`.
+fn stock() -> SearchPath {
+    let output = Command::new("dpkg-query").arg("--listfiles").args(PACKAGES).output();
+    let listed = String::from_utf8(output.expect("dpkg is installed").stdout).expect("text");
+    let names: BTreeSet<&str> = listed
+        .lines()
+        .filter_map(|file| Some(file.split_once("/lib/systemd/system/")?.1))
+        .collect();
+    assert!(names.len() > 150, "only {} files of {PACKAGES:?} are in {STOCK}", names.len());
+    search_path_of(Path::new(STOCK), |name| names.contains(name))
+}
+
 /// Loads a directory of unit files, including its drop-in and link directories.
 fn search_path(path: &Path) -> SearchPath {
+    search_path_of(path, |_| true)
+}
+
+fn search_path_of(path: &Path, is_wanted: impl Fn(&str) -> bool) -> SearchPath {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory(path.display().to_string());
     let mut left = vec![(path.to_owned(), String::new())];
     while let Some((path, below)) = left.pop() {
         for entry in fs::read_dir(path).expect("a directory").map(|entry| entry.expect("listed")) {
             let name = format!("{below}{}", entry.file_name().to_string_lossy());
+            if !is_wanted(&name) {
+                continue;
+            }
             let kind = entry.file_type().expect("a type");
             if kind.is_dir() {
                 left.push((entry.path(), format!("{name}/")));
@@ -45,16 +79,11 @@ fn search_path(path: &Path) -> SearchPath {
     search_path
 }
 
-fn stock() -> Vec<Loaded> {
-    let search_path = search_path(Path::new(STOCK));
-    let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
-    names.iter().filter_map(|name| search_path.load(name)).collect()
-}
-
 #[test]
-fn every_unit_of_this_machine_is_read_without_an_error() {
-    let units = stock();
-    assert!(units.len() > 150, "only {} units are in {STOCK}", units.len());
+fn every_unit_of_some_packages_is_read_without_an_error() {
+    let search_path = stock();
+    let units: Vec<Loaded> =
+        search_path.units(0).filter_map(|name| search_path.load(name)).collect();
     let mut output = Vec::new();
     for unit in &units {
         output.extend(unit.diagnostics.iter().chain(&unit.problems()).map(ToString::to_string));
@@ -69,20 +98,17 @@ fn every_unit_of_this_machine_is_read_without_an_error() {
 }
 
 #[test]
-fn lint_has_no_false_findings_in_the_units_of_this_machine() {
-    let search_path = search_path(Path::new(STOCK));
+fn lint_has_no_false_findings_in_the_units_of_some_packages() {
+    let search_path = stock();
     let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
     let found = lint(&UnitGraph::new(&search_path, &names, release()));
     // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up
-    // after five quick failures, start without a network (rc-local), have their start limit
-    // where systemd before 229 read it (docker), stay down after the first failure of a
-    // required unit (rescue-ssh), or do not wait for one (cockpit).
+    // after five quick failures, start without a network (rc-local), or stay down after the first
+    // failure of a required unit (rescue-ssh).
     let true_ones = [
         "kill-mode-process",
         "limit-at-once",
-        "limit-in-service",
         "network-not-pulled",
-        "order-missing",
         "requires-first-failure",
         "stop-timeout-zero",
         "stop-timeout-infinity",
