@@ -11,7 +11,7 @@ use serde_json::Value;
 use woodward::internal::record::kinds;
 use woodward::internal::tree;
 
-use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases, write};
+use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases_with, write};
 use crate::support::bed::{Bed, kill, program, repository};
 
 // Commands and flags.
@@ -34,7 +34,7 @@ fn released_commands_and_flags_are_still_accepted() {
     }
     // Each line starts a process, and most lines are in every release.
     let (mut broken, mut checked) = (Vec::new(), BTreeSet::new());
-    for release in releases() {
+    for release in releases_with("verbs") {
         for line in
             read(&release.join("verbs")).lines().filter(|line| checked.insert(line.to_string()))
         {
@@ -163,7 +163,7 @@ fn released_settings_are_still_read() {
         return write(&release.join("settings.toml"), &lines.collect::<String>());
     }
     let mut broken = Vec::new();
-    for release in releases() {
+    for release in releases_with("settings.toml") {
         let file = release.join("settings.toml");
         let today = ask(&file);
         for line in read(&file).lines() {
@@ -362,7 +362,7 @@ fn released_responses_still_have_their_fields() {
         );
     }
     let mut broken = Vec::new();
-    for release in releases() {
+    for release in releases_with("answers.json") {
         let kept: BTreeMap<String, BTreeMap<String, BTreeSet<String>>> =
             serde_json::from_str(&read(&release.join("answers.json"))).expect("answers are JSON");
         for (asked, fields) in kept {
@@ -541,7 +541,7 @@ fn released_commands_keep_their_exit_codes() {
         return write(&release.join("exits"), &lines.collect::<String>());
     }
     let (mut broken, mut checked) = (Vec::new(), BTreeSet::new());
-    for release in releases() {
+    for release in releases_with("exits") {
         let kept = read(&release.join("exits"));
         if !checked.insert(kept.clone()) {
             continue;

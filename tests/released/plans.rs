@@ -1,7 +1,7 @@
 //! Checks that the tree files of each release still have the same meaning.
 //!
-//! A `.plan` file is a projection of the plan onto the fields that were public in its release.
-//! Private fields and later additions therefore do not affect it.
+//! A `.plan` file is a projection of the plan onto the fields that the file `fields` lists, so later
+//! additions do not affect it. If you rename a field, rename it in these files too.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use std::path::Path;
 
 use woodward::internal::tree::{self, Options, Plan};
 
-use super::{assert_none_broken, files, read, recording, releases, write};
+use super::{assert_none_broken, files, read, recording, releases_with, write};
 use crate::support::bed::repository;
 
 /// The types that get a line of their own.
@@ -29,9 +29,11 @@ fn released_tree_files_still_produce_the_same_plan() {
     }
 
     let mut broken = Vec::new();
-    for release in recording().map_or_else(releases, |release| vec![release]) {
-        let public = public_fields(&read(&release.join("api.txt")));
+    for release in recording().map_or_else(|| releases_with("trees"), |release| vec![release]) {
         let folder = release.join("trees");
+        let mut fields = BTreeSet::new();
+        let listed = recording().is_none().then(|| read(&folder.join("fields")));
+        let listed: Option<BTreeSet<&str>> = listed.as_ref().map(|text| text.lines().collect());
         let trees = files(&folder).into_values().filter(|file| {
             file.parent() == Some(&folder) && file.extension().is_some_and(|end| end == "toml")
         });
@@ -39,7 +41,11 @@ fn released_tree_files_still_produce_the_same_plan() {
         for file in trees {
             let (plan, _) = tree::load(&file, &options)
                 .unwrap_or_else(|errors| panic!("{} is refused: {errors:#?}", file.display()));
-            let today = project(&plan, &public);
+            let today = project(&plan, |field| {
+                let is_listed = listed.as_ref().is_none_or(|listed| listed.contains(&*field));
+                fields.insert(field + "\n");
+                is_listed
+            });
             let stored = file.with_extension("plan");
 
             if recording().is_some() {
@@ -47,6 +53,9 @@ fn released_tree_files_still_produce_the_same_plan() {
             } else if let Some(difference) = first_difference(&read(&stored), &today) {
                 broken.push(format!("{}: {difference}", file.display()));
             }
+        }
+        if recording().is_some() {
+            write(&folder.join("fields"), &String::from_iter(fields));
         }
     }
     assert_none_broken(&broken);
@@ -63,27 +72,6 @@ fn copy_trees(folder: &Path) {
     }
 }
 
-/// Returns the fields in an API listing, each with the name of its struct or variant.
-fn public_fields(listing: &str) -> BTreeSet<(String, String)> {
-    let mut fields = BTreeSet::new();
-    let mut item = "";
-
-    for line in listing.lines() {
-        let owner = match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["struct", path, ..] => {
-                item = path.rsplit("::").next().unwrap_or(path);
-                continue;
-            }
-            ["field", ..] => item,
-            ["variant", name, ..] => name,
-            _ => continue,
-        };
-        let names = line.split(' ').filter_map(|word| word.strip_suffix(':'));
-        fields.extend(names.map(|name| (owner.to_owned(), name.to_owned())));
-    }
-    fields
-}
-
 /// The place of a value in a plan.
 #[derive(Clone, Default)]
 struct Scope<'a> {
@@ -92,12 +80,12 @@ struct Scope<'a> {
     fields: Vec<&'a str>,
     /// The innermost struct or variant with named fields.
     owner: &'a str,
-    is_private: bool,
+    is_left_out: bool,
 }
 
-/// Writes the `public` fields of a plan as `field=value`. It leaves out `None`, `false`, and values
-/// without a letter or digit.
-fn project(plan: &Plan, public: &BTreeSet<(String, String)>) -> String {
+/// Writes the chosen fields of a plan as `field=value`. `is_chosen` gets each field as `Type field`.
+/// It leaves out `None`, `false`, and values without a letter or digit.
+fn project(plan: &Plan, mut is_chosen: impl FnMut(String) -> bool) -> String {
     let text = format!("{plan:#?}").replace(env!("CARGO_MANIFEST_DIR"), "<here>");
     let mut rows: Vec<String> = Vec::new();
     let mut open = vec![Scope::default()];
@@ -111,14 +99,14 @@ fn project(plan: &Plan, public: &BTreeSet<(String, String)>) -> String {
         if !value.starts_with('"')
             && let Some((field, rest)) = value.split_once(": ")
         {
-            scope.is_private |= !public.contains(&(scope.owner.to_owned(), field.to_owned()));
+            scope.is_left_out |= !is_chosen(format!("{} {field}", scope.owner));
             scope.fields.push(field);
             value = rest;
         }
 
         let is_empty = matches!(value, "None" | "false") || !value.contains(char::is_alphanumeric);
         match value.strip_suffix(" {") {
-            _ if scope.is_private || is_empty => {}
+            _ if scope.is_left_out || is_empty => {}
             Some(owner) if ROWS.contains(&owner) => {
                 scope = Scope { row: rows.len(), owner, ..Scope::default() };
                 rows.push(owner.to_owned());

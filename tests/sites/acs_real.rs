@@ -67,7 +67,7 @@ fn shipped_tree() -> String {
 
 /// Returns the last released tree that kept the containers running, and repaired them with scripts.
 fn earlier_tree() -> String {
-    fs::read_to_string(repository("tests/released/27b2ea87/trees/acs-real.toml")).expect("a tree")
+    fs::read_to_string(repository("tests/sites/earlier-acs-trees/repairing.toml")).expect("a tree")
 }
 
 /// Returns an imported tree whose manager is on the loopback address.
@@ -879,7 +879,7 @@ fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
 #[test]
 fn a_tree_without_the_preparation_steps_fails_against_the_stand_ins() {
     enter_private_network();
-    let tree = fs::read_to_string(repository("tests/released/7fa6a7b4/trees/acs-real.toml"))
+    let tree = fs::read_to_string(repository("tests/sites/earlier-acs-trees/unprepared.toml"))
         .expect("a tree");
     let acs = Acs::install(&tree, "127.0.0.1").start();
 

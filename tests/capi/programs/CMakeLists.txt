@@ -33,9 +33,9 @@ target_link_libraries(control woodward::woodward pthread)
 
 add_executable(ending ending.cpp)
 target_link_libraries(ending woodward::woodward pthread)
-# The same program with released headers, which were the same in 0.6 and 0.7.
+# The same program with the released headers.
 add_executable(released ending.cpp)
-target_include_directories(released BEFORE PRIVATE ../../released/2235c280)
+target_include_directories(released BEFORE PRIVATE ../../released/43b82684)
 target_link_libraries(released woodward::woodward pthread)
 
 # hosts.py copies this file from the guide.
