@@ -7,11 +7,19 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 
-use crate::embed::{Control, Event};
+use crate::embed::{Builder, Control, Event};
 
 pub use crate::cli::main;
 pub use crate::embed::events::EventTexts;
 pub use crate::util::version::set_commit;
+
+/// Has `builder` pass the [`Control`] to a callback before its start returns.
+pub fn on_control(
+    builder: Builder,
+    callback: impl FnOnce(Control) + Send + Sync + 'static,
+) -> Builder {
+    builder.steered_by(callback)
+}
 
 /// The recorded events of an embedded tree, for libwoodward.
 #[derive(Clone)]

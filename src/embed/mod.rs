@@ -743,8 +743,10 @@ impl Builder {
 
     /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before
     /// [`Builder::start`] returns and may need it.
-    #[doc(hidden)]
-    pub fn steered_by(mut self, steers: impl FnOnce(Control) + Send + Sync + 'static) -> Builder {
+    pub(crate) fn steered_by(
+        mut self,
+        steers: impl FnOnce(Control) + Send + Sync + 'static,
+    ) -> Builder {
         self.on_control = Some(Box::new(steers));
         self
     }

@@ -25,3 +25,26 @@ pub(crate) fn own() -> &'static str {
 pub(crate) fn describe(version: &str, commit: Option<&str>) -> String {
     commit.map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"))
 }
+
+/// The oldest release that a live upgrade can come from or go back to.
+pub(crate) const OLDEST_PEER: &str = "0.10";
+
+/// Returns whether a version such as `0.9.0` precedes [`OLDEST_PEER`].
+pub(crate) fn is_too_old(version: &str) -> bool {
+    let release = |version: &str| {
+        let mut numbers = version.split('.').map(|number| number.parse::<u64>().ok());
+        numbers.next().flatten().zip(numbers.next().flatten())
+    };
+    release(version).is_some_and(|version| Some(version) < release(OLDEST_PEER))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        assert!(["0.1.0", "0.9.0", "0.9.12"].into_iter().all(is_too_old));
+        assert!(!["0.10.0", "0.11.0-rc.1", "0.100.0", "1.0.0", "v"].into_iter().any(is_too_old));
+    }
+}

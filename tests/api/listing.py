@@ -1,7 +1,6 @@
 """Turns rustdoc's JSON into a listing of public items. tests/api/README.md describes the listing."""
 
 import json
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -42,7 +41,7 @@ def enclose(before: str, parts: Iterable[str], after: str = "") -> str:
 
 
 class Library:
-    """The public items of several crates, each with the paths through which a program can name it."""
+    """The items that the first of several crates exports, each with the paths through which a program can name it."""
 
     def __init__(self, files: Iterable[Path]) -> None:
         self.crates: dict[str, Json] = {}
@@ -59,14 +58,9 @@ class Library:
         }
         self.paths: dict[Ref, set[str]] = {}
         self.foreign_exports: dict[str, str] = {}
-        for name, crate in self.crates.items():
-            self.export(Ref(name, crate["root"]), name, ())
-        self.names = {ref: min(paths, key=lambda path: self.preference(ref, path)) for ref, paths in self.paths.items()}
-        self.unnamed: set[Ref] = set()
-
-    @staticmethod
-    def preference(ref: Ref, path: str) -> tuple[bool, bool, int, str]:
-        return not path.startswith(f"{ref.crate}::"), "::embed::" not in path, path.count("::"), path
+        name, crate = next(iter(self.crates.items()))
+        self.export(Ref(name, crate["root"]), name, ())
+        self.names = {ref: min(paths, key=lambda path: (path.count("::"), path)) for ref, paths in self.paths.items()}
 
     def item(self, ref: Ref) -> Json:
         return self.crates[ref.crate]["index"][str(ref.id)]
@@ -125,24 +119,10 @@ class Library:
         ref = self.resolve(crate, path["id"])
         if not ref:
             return self.foreign(crate, path["id"], path["path"])
-        if ref not in self.names:
-            self.names[ref] = f"{ref.crate}::_::{self.item(ref)['name']}"
-            self.unnamed.add(ref)
-        return self.names[ref]
+        return self.names.get(ref) or f"{ref.crate}::_::{self.item(ref)['name']}"
 
     def text(self) -> str:
         """Returns the listing."""
-        # Describing an item can reveal further types that no public path names.
-        described: set[Ref] = set()
-        while pending := self.names.keys() - described:
-            described |= pending
-            for ref in pending:
-                list(Printer(self, ref).lines())
-        counts = Counter(self.names[ref] for ref in self.unnamed)
-        for ref in self.unnamed:
-            if counts[self.names[ref]] > 1:
-                module = self.crates[ref.crate]["paths"][str(ref.id)]["path"][1]
-                self.names[ref] = self.names[ref].replace("::_::", f"::_::{module}::")
         blocks = [(path, f"use {path} = {target}") for path, target in self.foreign_exports.items()]
         for ref, name in self.names.items():
             header, *members = Printer(self, ref).lines()
@@ -197,8 +177,7 @@ class Printer:
             is_complete = None not in content if shape == "tuple" else shape == "unit" or not content["has_stripped_fields"]
             fields = content["fields"] if shape == "plain" else content or []
             members = [f"field {field}" for field in self.fields(fields)] + ["unit"] * (shape == "unit")
-        # A program can write a literal or a pattern only for a type that it can name.
-        if is_complete and "non_exhaustive" not in self.item["attrs"] and "::_::" not in self.path:
+        if is_complete and "non_exhaustive" not in self.item["attrs"]:
             yield "exhaustive"
         yield from members
         yield from self.impls(inner["impls"])

@@ -63,12 +63,9 @@ class Comparison:
         self.released, self.today = released, today
         # Today's name for each path. A type without a public path may be renamed, so it is recognized by where it is used.
         self.names = dict(today.aliases)
-        known = -1
-        while known < len(self.names):
-            known = len(self.names)
-            for old in released.items:
-                if new := self.counterpart(old):
-                    self.match_unnamed_types(old, new)
+        for old in released.items:
+            if new := self.counterpart(old):
+                self.match_unnamed_types(old, new)
 
     def resolve(self, path: str) -> str:
         return self.names.get(path, path)
@@ -77,8 +74,6 @@ class Comparison:
         return PATH.sub(lambda path: self.resolve(path[0]), line)
 
     def counterpart(self, old: Item) -> Item | None:
-        if UNNAMED in old.path and old.path not in self.names:
-            return None
         return next((item for item in self.today.by_path.get(self.resolve(old.path), []) if item.kind == old.kind), None)
 
     def match_unnamed_types(self, old: Item, new: Item) -> None:
@@ -100,8 +95,7 @@ class Comparison:
                 if not is_kept(self.translate(old.header), [new.header]):
                     yield f"{old.path} has changed from `{old.header}` to `{new.header}`"
                 yield from self.member_breaks(old, new)
-            # An unnamed type that nothing uses any more is reported through the item that used it.
-            elif UNNAMED not in old.path or old.path in self.names:
+            else:
                 yield f"{old.path} is no longer a {old.kind}" if exists else f"{old.path} is gone"
 
     def member_breaks(self, old: Item, new: Item) -> Iterator[str]:
@@ -122,7 +116,7 @@ class Comparison:
                 yield f"{old.path} is exhaustive and has gained `{name}`"
             elif name.startswith("field ") and is_exhaustive and old.kind == "struct" and not old.has_constructor():
                 yield f"{old.path} has no default or constructor and has gained `{name}`"
-            elif name.startswith("requires ") and UNNAMED not in old.path:
+            elif name.startswith("requires "):
                 yield f"{old.path} now {name} of its implementations"
 
 

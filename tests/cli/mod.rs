@@ -17,7 +17,7 @@ mod instances;
 mod logs;
 mod modified_code;
 mod options;
-mod overhead;
+pub mod overhead;
 mod projects;
 mod readme;
 mod refusing;

@@ -56,7 +56,7 @@ fn a_command_reads_the_settings_once_and_ignores_the_lock_of_a_running_tree() {
 /// Serves `socket` like a daemon with this PID, and returns its requests, each with the number of
 /// its connection. It closes the connection after it has answered `/last`, and instead of answering
 /// `/crash`.
-fn mock_daemon(socket: &Path, pid: u32) -> Receiver<String> {
+pub fn mock_daemon(socket: &Path, pid: u32) -> Receiver<String> {
     let listener = UnixListener::bind(socket).expect("a socket");
     let (sender, requests) = channel();
     let body = json!({

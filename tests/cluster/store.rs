@@ -779,16 +779,13 @@ fn a_member_of_another_etcd_cluster_is_rejected() {
 }
 
 #[test]
-fn the_leader_is_tracked_and_can_be_transferred() {
+fn the_leader_is_tracked() {
     // Long timeouts keep a busy machine from causing an election.
     let etcd =
         Etcd::with_flags(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
     runtime().block_on(async {
         let store = open(long_timeouts(etcd.urls()));
         first_write(&store, &beat_of("h1")).await;
-        let to = etcd.url((etcd.leader() + 1) % 3);
-        store.lead(&to).await.expect("it is moved");
-        assert_eq!(etcd.url(etcd.leader()), to);
         let leads = |store: &Client| -> Vec<String> {
             store.members().into_iter().filter(|seat| seat.leads).map(|seat| seat.member).collect()
         };
@@ -802,12 +799,18 @@ fn the_leader_is_tracked_and_can_be_transferred() {
             };
             timeout(wait::timeout(), tried).await.expect("the new leader becomes known");
         };
-        becomes_known(&to).await;
-        // Another client transfers the leadership.
-        let behind = etcd.url((etcd.leader() + 1) % 3);
-        open(long_timeouts(etcd.urls())).lead(&behind).await.expect("it is moved");
-        becomes_known(&behind).await;
-        assert!(store.lead("http://nowhere").await.is_err());
+        for _ in 0..2 {
+            let next = (etcd.leader() + 1) % 3;
+            let status = etcd.ctl(&["endpoint", "status", "-w", "json"]);
+            let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+            let members = status.as_array().expect("a list of members");
+            let member = members.iter().find(|member| member["Endpoint"] == etcd.url(next));
+            let id = member.expect("the member responds")["Status"]["header"]["member_id"]
+                .as_u64()
+                .expect("an ID");
+            etcd.ctl(&["move-leader", &format!("{id:x}")]);
+            becomes_known(&etcd.url(next)).await;
+        }
     });
 }
 
@@ -827,7 +830,13 @@ fn a_heartbeat_is_one_write_when_etcd_is_healthy() {
                 put_until_done(store, &beat_of(&format!("h{node}")), n, true).await;
             }
         }
-        let asked = || stores.iter().map(|store| store.asked().beats).sum::<u64>();
+        // Each write that a member receives is a proposal, even if its conditions fail.
+        let asked = || {
+            let status = etcd.ctl(&["endpoint", "status", "-w", "json"]);
+            let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+            let members = status.as_array().expect("a list of members").iter();
+            members.filter_map(|it| it["Status"]["raftIndex"].as_u64()).max().expect("an index")
+        };
         const BEATS: u64 = 25;
         let one_each = async {
             loop {

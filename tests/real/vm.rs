@@ -5,12 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::released::live::released;
+use crate::released::live::{PREVIOUS, released};
 use crate::support::bed::{program, repository};
-
-/// Release 0.8, which sets no stop order. The machine upgrades its package while the trees are
-/// running.
-const RELEASE: &str = "8a8785cc";
 
 /// The emulator needs much CPU time, so only the release check runs this test.
 #[test]
@@ -18,13 +14,14 @@ fn every_check_passes_in_a_virtual_machine() {
     let checks = [scripts("tests/beds/vm/checks"), scripts("tests/beds/vm/reboots")].concat();
     let work = tempfile::tempdir().expect("a temporary directory can be created");
 
-    // The package of the release has that release's units and installation scripts.
+    // The machine upgrades the package of the previous release while the trees are running. It has
+    // that release's units and installation scripts.
     let source = work.path().join("source");
     let unpack = r#"mkdir "$1" && git archive "$0" | tar -x -C "$1""#;
     output_of(
-        Command::new("sh").args(["-c", unpack, RELEASE]).arg(&source).current_dir(repository("")),
+        Command::new("sh").args(["-c", unpack, PREVIOUS]).arg(&source).current_dir(repository("")),
     );
-    let older = package(&source, &released(RELEASE), &work.path().join("released"));
+    let older = package(&source, &released(PREVIOUS), &work.path().join("released"));
     let current = package(&repository(""), &program(), &work.path().join("current"));
 
     let results = output_of(

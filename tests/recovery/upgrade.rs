@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -63,6 +64,45 @@ fn a_new_binary_takes_over_and_services_stay_its_children() {
     bed.wait("the restart", |bed| bed.generation("t/a") > before[0].1);
     bed.wait_until_up();
     bed.stop();
+}
+
+#[test]
+fn a_binary_before_0_10_is_refused_although_its_trial_run_would_pass() {
+    let bed = Bed::up(&tree());
+    let daemon = daemon_pid(&bed);
+    let script = format!(
+        "#!/bin/sh\n[ \"$1\" != --version ] || exec echo 'woodward 0.9.0 (000ba3f2)'\nexec '{}' \"$@\"\n",
+        program().display()
+    );
+    let old = bed.write("old", &script);
+    fs::set_permissions(&old, PermissionsExt::from_mode(0o755)).expect("it is executable");
+
+    let output = bed.client(&["upgrade", old.to_str().expect("a path")]);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{errors}");
+    assert!(
+        errors.contains("woodward 0.9.0 is too old") && errors.contains("to 0.10 first"),
+        "{errors}"
+    );
+    assert_eq!(daemon_pid(&bed), daemon);
+    bed.stop();
+}
+
+#[test]
+fn the_trial_run_refuses_a_daemon_before_0_10() {
+    let bed = Bed::new();
+    let _requests = crate::cli::overhead::mock_daemon(&bed.socket(), 1);
+    let tree = bed.write("tree.toml", &tree());
+
+    let mut trial = Command::new(program());
+    trial.args(["trial", "--socket"]).arg(bed.socket()).arg("--run").arg(bed.path()).arg(tree);
+    let output = trial.output().expect("the program starts");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{errors}");
+    assert!(
+        errors.contains("from woodward 0.9.0") && errors.contains("upgrade to 0.10 first"),
+        "{errors}"
+    );
 }
 
 #[test]

@@ -1,22 +1,19 @@
-//! Upgrades live trees from the real program of each release, and takes them back to that release.
+//! Upgrades live trees from the real program of the previous release, and takes them back to it.
 //!
-//! The programs are built from the Git history, so only the release check runs these tests.
+//! The program is built from the Git history, so only the release check runs these tests.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use super::{failsafe, name, releases, releases_with};
+use super::failsafe;
 use crate::support::bed::{Bed, kill, program, repository};
 use crate::support::etcd::Etcd;
 use crate::support::wait::outlast_lease;
 
-/// The last release without revisions, and the first with `apply_first`.
-const BEFORE_REVISIONS: &str = "7fa6a7b4";
-/// The release whose `stop` takes no message.
-const BEFORE_STOP_MESSAGES: &str = "2723e97";
+/// The commit of version 0.10.0.
+pub const PREVIOUS: &str = "43b82684";
 
-/// A tree that every release can run.
 const BASIC_TREE: &str = r#"
 id = "t"
 intensity = 100
@@ -146,42 +143,9 @@ fn lines(bed: &Bed, file: &str) -> String {
 }
 
 #[test]
-fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
-    let mut bed = start_released(BEFORE_REVISIONS, TREE);
-    let db = bed.pid("t/db");
-    bed.client_ok(&["apply", "--var", "release=v2"]);
-
-    let apply = begin_apply(&bed, "v3", "unready");
-    switch_to(&mut bed, &program());
-    let_finish(&bed, "v3.unready", apply);
-    wait_until_live(&bed);
-    bed.client_ok(&["apply", "--var", "release=v4"]);
-    bed.client_ok(&["rollback", "t"]);
-    assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3");
-
-    let apply = begin_apply(&bed, "v5", "unready");
-    switch_to(&mut bed, &released(BEFORE_REVISIONS));
-    let_finish(&bed, "v5.unready", apply);
-    bed.client_ok(&["apply", "--var", "release=v6"]);
-
-    // The stored revisions know nothing of what the release did meanwhile, and must not override
-    // it.
-    switch_to(&mut bed, &program());
-    wait_until_live(&bed);
-    bed.client_ok(&["apply", "--undo"]);
-    bed.client_ok(&["apply", "--undo"]);
-    bed.client_ok(&["apply", "--var", "release=v7"]);
-    bed.client_ok(&["rollback", "t"]);
-    assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3 v5 v6 v5 v6 v7 v6");
-    assert_eq!(lines(&bed, "migrated"), "v1 v2 v3 v4 v5 v6 v7");
-    assert_eq!(bed.pid("t/db"), db);
-    bed.stop();
-}
-
-#[test]
 fn a_migration_that_an_upgrade_interrupts_is_not_skipped() {
-    let mut bed = start_released(BEFORE_REVISIONS, TREE);
-    for (release, file) in [("v2", program()), ("v3", released(BEFORE_REVISIONS))] {
+    let mut bed = start_released(PREVIOUS, TREE);
+    for (release, file) in [("v2", program()), ("v3", released(PREVIOUS))] {
         let apply = begin_apply(&bed, release, "slow");
         let web = bed.pid("t/web");
         switch_to(&mut bed, &file);
@@ -200,85 +164,71 @@ fn crash_web(bed: &Bed) {
 }
 
 #[test]
-fn a_live_tree_is_upgraded_from_every_release_and_taken_back() {
-    for commit in releases().iter().map(|release| name(release)) {
-        let mut bed = start_released(&commit, BASIC_TREE);
-        crash_web(&bed);
-        bed.client_ok(&["hold", "held", "-m", "measuring"]);
-        let mut messages = vec!["measuring"];
-        if commit == BEFORE_STOP_MESSAGES {
-            bed.client_ok(&["stop", "stopped"]);
-        } else {
-            bed.client_ok(&["stop", "stopped", "-m", "cleaning"]);
-            messages.push("cleaning");
-        }
-        let check_messages = |bed: &Bed| {
-            let status = bed.client_ok(&["status"]);
-            assert!(messages.iter().all(|message| status.contains(message)), "{commit}: {status}");
-        };
+fn a_live_tree_is_upgraded_from_the_previous_release_and_taken_back() {
+    let mut bed = start_released(PREVIOUS, BASIC_TREE);
+    crash_web(&bed);
+    bed.client_ok(&["hold", "held", "-m", "measuring"]);
+    bed.client_ok(&["stop", "stopped", "-m", "cleaning"]);
+    let messages = ["measuring", "cleaning"];
+    let check_messages = |bed: &Bed| {
+        let status = bed.client_ok(&["status"]);
+        assert!(messages.iter().all(|message| status.contains(message)), "{status}");
+    };
 
-        // Today's command line reads the release's daemon.
-        bed.set_program(&program());
+    // Today's command line reads the release's daemon.
+    bed.set_program(&program());
+    check_messages(&bed);
+    assert!(bed.client_ok(&["why", "web"]).contains("SIGKILL"));
+    assert!(bed.client_ok(&["metrics"]).contains("woodward_up 1"));
+
+    for (release, file) in [("v2", program()), ("v3", released(PREVIOUS))] {
+        let pids = [bed.pid("t/web"), bed.pid("t/held")];
+        switch_to(&mut bed, &file);
+        bed.wait("the takeover", |bed| {
+            ["web", "held"].iter().all(|path| bed.client(&["is-up", path]).status.success())
+        });
+        assert_eq!([bed.pid("t/web"), bed.pid("t/held")], pids);
         check_messages(&bed);
-        assert!(bed.client_ok(&["why", "web"]).contains("SIGKILL"), "{commit}");
-        assert!(bed.client_ok(&["metrics"]).contains("woodward_up 1"), "{commit}");
 
-        for (release, file) in [("v2", program()), ("v3", released(&commit))] {
-            let pids = [bed.pid("t/web"), bed.pid("t/held")];
-            switch_to(&mut bed, &file);
-            bed.wait("the takeover", |bed| {
-                ["web", "held"].iter().all(|path| bed.client(&["is-up", path]).status.success())
-            });
-            assert_eq!([bed.pid("t/web"), bed.pid("t/held")], pids, "{commit}");
-            check_messages(&bed);
-
-            crash_web(&bed);
-            let environment = woodward_keeper::environment(bed.pid("t/web"));
-            assert!(
-                String::from_utf8_lossy(&environment).contains("SSH_TTY=/dev/pts/"),
-                "{commit}"
-            );
-            if file == program() {
-                assert!(!bed.read("state/t/run/applied.json").contains("/dev/pts/"), "{commit}");
-            }
-            bed.client_ok(&["apply", "--var", &format!("release={release}")]);
-            bed.wait(release, |bed| bed.read("served").lines().last() == Some(release));
-            assert_eq!(bed.state("t/stopped"), "stopped", "{commit}");
+        crash_web(&bed);
+        let environment = woodward_keeper::environment(bed.pid("t/web"));
+        assert!(String::from_utf8_lossy(&environment).contains("SSH_TTY=/dev/pts/"));
+        if file == program() {
+            assert!(!bed.read("state/t/run/applied.json").contains("/dev/pts/"));
         }
-        bed.stop();
+        bed.client_ok(&["apply", "--var", &format!("release={release}")]);
+        bed.wait(release, |bed| bed.read("served").lines().last() == Some(release));
+        assert_eq!(bed.state("t/stopped"), "stopped");
     }
+    bed.stop();
 }
 
 #[test]
 fn a_revision_in_progress_survives_the_upgrade_and_the_way_back() {
-    for commit in releases_with("changes-stopped").iter().map(|release| name(release)) {
-        let mut bed = start_released(&commit, TREE);
+    let mut bed = start_released(PREVIOUS, TREE);
+    wait_until_live(&bed);
+    for (release, file) in [("v2", program()), ("v3", released(PREVIOUS))] {
+        let apply = begin_apply(&bed, release, "unready");
+        switch_to(&mut bed, &file);
+        let_finish(&bed, &format!("{release}.unready"), apply);
         wait_until_live(&bed);
-        for (release, file) in [("v2", program()), ("v3", released(&commit))] {
-            let apply = begin_apply(&bed, release, "unready");
-            switch_to(&mut bed, &file);
-            let_finish(&bed, &format!("{release}.unready"), apply);
-            wait_until_live(&bed);
-            bed.client_ok(&["rollback", "t"]);
-        }
-        assert_eq!(lines(&bed, "served"), "v1 v2 v1 v3 v1", "{commit}");
-        bed.stop();
+        bed.client_ok(&["rollback", "t"]);
     }
+    assert_eq!(lines(&bed, "served"), "v1 v2 v1 v3 v1");
+    bed.stop();
 }
 
 #[test]
 fn an_owner_that_is_upgraded_in_failsafe_mode_runs_on_the_promises_of_a_release() {
-    for commit in releases_with("failsafe").iter().map(|release| name(release)) {
-        let file = released(&commit);
-        let mut etcd = Etcd::with_members(1);
-        let addresses = [failsafe::free_address(), failsafe::free_address()];
-        let [mut owner, _standby] = failsafe::start_pair(&file, &etcd, &addresses);
-        let pid = owner.pid("g/a");
-        etcd.kill(0);
-        failsafe::wait_for_state(&owner, "active");
+    let file = released(PREVIOUS);
+    let mut etcd = Etcd::with_members(1);
+    let addresses = [failsafe::free_address(), failsafe::free_address()];
+    let [mut owner, _standby] = failsafe::start_pair(&file, &etcd, &addresses);
+    let pid = owner.pid("g/a");
+    etcd.kill(0);
+    failsafe::wait_for_state(&owner, "active");
 
-        switch_to(&mut owner, &program());
-        outlast_lease(failsafe::GROUP);
-        assert_eq!(owner.pid("g/a"), pid, "{commit}");
-    }
+    switch_to(&mut owner, &program());
+    outlast_lease(failsafe::GROUP);
+    assert_eq!(owner.pid("g/a"), pid);
 }

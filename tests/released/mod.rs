@@ -6,6 +6,7 @@
 
 mod changes;
 mod failsafe;
+mod fingerprints;
 pub mod live;
 mod offered;
 mod plans;

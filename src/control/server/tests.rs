@@ -24,18 +24,20 @@ use crate::wait;
 
 const TREE: &str = r#"
 id = "t"
-defaults.autostart = false
 [[child]]
 id = "a"
 command = ["sleep", "1000"]
+autostart = false
 [[child]]
 id = "g"
   [[child.child]]
   id = "a"
   command = ["sleep", "1000"]
+  autostart = false
   [[child.child]]
   id = "b"
   command = ["sleep", "1000"]
+  autostart = false
 "#;
 
 /// A tree and its server, which run on a thread of their own until this is dropped.
@@ -109,9 +111,10 @@ impl Drop for TestServer {
 
 /// Returns a tree of services that are not started.
 fn tree_of(id: &str, services: &[&str]) -> String {
-    let service = |id: &&str| format!("[[child]]\nid = '{id}'\ncommand = 'true'\n");
+    let service =
+        |id: &&str| format!("[[child]]\nid = '{id}'\ncommand = 'true'\nautostart = false\n");
     let services: String = services.iter().map(service).collect();
-    format!("id = '{id}'\ndefaults.autostart = false\n{services}")
+    format!("id = '{id}'\n{services}")
 }
 
 /// Returns a host whose only socket directories are `dirs`.

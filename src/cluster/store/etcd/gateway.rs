@@ -163,11 +163,6 @@ pub fn login(name: &str, password: &str) -> Bytes {
     json!({ "name": name, "password": password }).to_string().into()
 }
 
-/// Builds a request that transfers the leadership to `member`.
-pub fn transfer_leadership(member: u64) -> Bytes {
-    json!({ "targetID": member.to_string() }).to_string().into()
-}
-
 /// The response header, which identifies the member and its current revision.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -263,16 +258,6 @@ answers! {
 pub struct Unchecked<T>(pub T);
 
 impl<T> HasHeader for Unchecked<T> {
-    fn header(&self) -> Option<&Header> {
-        None
-    }
-}
-
-/// The response to a leadership transfer.
-#[derive(Debug, Deserialize)]
-pub struct TransferResponse {}
-
-impl HasHeader for TransferResponse {
     fn header(&self) -> Option<&Header> {
         None
     }

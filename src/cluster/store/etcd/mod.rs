@@ -53,8 +53,7 @@ use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction};
 use self::credentials::Credentials;
 pub(crate) use self::gateway::is_separate;
 use self::gateway::{
-    Header, RangeResponse, RevisionOffset, Status, StoredOffset, TransferResponse, TxnResponse,
-    Unchecked,
+    Header, RangeResponse, RevisionOffset, Status, StoredOffset, TxnResponse, Unchecked,
 };
 pub use self::gateway::{is_full, is_locked};
 use self::member::{Member, Pool};
@@ -128,17 +127,6 @@ pub enum OpenError {
     Tls(#[from] TlsError),
 }
 
-/// The number of requests that have been sent since the store was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
-    /// Heartbeats, counted once for each member that they were sent to.
-    pub beats: u64,
-    /// Transactions other than heartbeats.
-    pub transactions: u64,
-    /// All other requests: reads, watches, logins and status queries.
-    pub others: u64,
-}
-
 /// A store in etcd. Cheap to clone; dropping the last clone closes all connections.
 #[derive(Clone, Debug)]
 pub struct Etcd(Arc<Shared>);
@@ -180,9 +168,6 @@ struct Common {
     last_written: AtomicU64,
     /// The Raft term in the latest response. A new term may have a new leader.
     raft_term: AtomicU64,
-    beats: AtomicU64,
-    transactions: AtomicU64,
-    others: AtomicU64,
 }
 
 impl Common {
@@ -209,15 +194,6 @@ impl Common {
             )),
             _ => Ok(()),
         }
-    }
-
-    fn count_request(&self, pool: Pool, path: &str) {
-        let counter = match (pool, path) {
-            (Pool::Heartbeat, _) => &self.beats,
-            (Pool::General, gateway::TXN) => &self.transactions,
-            _ => &self.others,
-        };
-        counter.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -277,9 +253,6 @@ impl Etcd {
             identify_request: gateway::identify(&Prefix::of(&cluster)),
             last_written: AtomicU64::new(0),
             raft_term: AtomicU64::new(0),
-            beats: AtomicU64::new(0),
-            transactions: AtomicU64::new(0),
-            others: AtomicU64::new(0),
         });
 
         let members = places
@@ -299,13 +272,6 @@ impl Etcd {
             decisions: decisions::Known::default(),
             carried: Mutex::default(),
         })))
-    }
-
-    /// Returns the number of requests that have been sent so far.
-    pub fn asked(&self) -> Asked {
-        let Common { beats, transactions, others, .. } = &*self.0.common;
-        let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Asked { beats: now(beats), transactions: now(transactions), others: now(others) }
     }
 }
 
@@ -679,46 +645,6 @@ impl Shared {
         self.adopt_cluster(cluster, base);
         Some(Answer::Done(base.to_cluster(done.header.revision)))
     }
-
-    async fn lead(self: &Arc<Self>, wanted: &str) -> Result<(), StoreError> {
-        let refused =
-            |why: &str| Err(StoreError::Refused { member: wanted.to_owned(), why: why.to_owned() });
-        self.ensure_identified().await?;
-
-        let until = Instant::now() + self.request_timeout();
-        let Some(to) = self.members.iter().find(|member| member.name == wanted) else {
-            return refused("no such member is configured");
-        };
-        let status = to.status(until).await.map_err(|fault| fault.into_store_error(to))?;
-        let id = status.header.member_id;
-        if status.leader == id {
-            return Ok(());
-        }
-
-        for member in &self.members {
-            if member.id().is_none() {
-                // A member that does not respond cannot be the leader either.
-                let _ = member.status(until).await;
-            }
-        }
-        let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader))
-        else {
-            return refused("its leader is not among the configured members");
-        };
-
-        let body = gateway::transfer_leadership(id);
-        let asked = leader.request::<TransferResponse>(
-            Pool::General,
-            "/v3/maintenance/transfer-leadership",
-            body,
-            until,
-        );
-        asked.await.map_err(|fault| fault.into_store_error(leader))?;
-        for member in &self.members {
-            member.note_leader(id);
-        }
-        Ok(())
-    }
 }
 
 impl Store for Etcd {
@@ -774,11 +700,5 @@ impl Store for Etcd {
 
     fn members(&self) -> Vec<Seat> {
         self.0.members.iter().map(|member| member.seat()).collect()
-    }
-
-    fn lead(&self, member: &str) -> Later<Result<(), StoreError>> {
-        let shared = self.0.clone();
-        let member = member.to_owned();
-        Box::pin(async move { shared.lead(&member).await })
     }
 }

@@ -65,7 +65,6 @@ impl Member {
 
         // The cluster ID is checked before anything is written, because another etcd may now be at
         // this address.
-        self.common.count_request(Pool::General, STATUS);
         let token = self.state.locked().token.clone().filter(|token| !token.is_empty());
         let headers: Vec<_> =
             token.as_deref().map(|token| ("authorization", token)).into_iter().collect();

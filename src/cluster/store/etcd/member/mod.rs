@@ -230,7 +230,6 @@ impl Member {
         let until = Instant::now() + timeout;
         let request = async {
             let mut connection = self.connect_with(Some(tls), until).await?;
-            self.common.count_request(Pool::OneShot, STATUS);
             let response = connection.post(&self.place, STATUS, &[], "{}".into()).await;
             let (head, incoming) = response.map_err(|error| error.why)?.into_parts();
             let body = http::whole(incoming).await?;
@@ -358,7 +357,6 @@ impl Member {
         times: Deadlines,
     ) -> Result<(Connection, StatusCode, Incoming), RequestError> {
         let until = times.response;
-        self.common.count_request(pool, path);
         // Without this header, a watch on a member that is cut off from the others would stay
         // silent forever.
         let mut headers = vec![("grpc-metadata-hasleader", "true")];
@@ -411,7 +409,6 @@ impl Member {
             let token = self.token(until).await?;
             let mut connection = self.connect_verified(Pool::General, until).await?;
 
-            self.common.count_request(Pool::General, path);
             let mut headers = vec![("grpc-metadata-hasleader", "true")];
             headers.extend(token.as_deref().map(|token| ("authorization", token)));
             let response =
