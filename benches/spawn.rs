@@ -56,6 +56,7 @@ async fn start(os: &Os, generation: u64) {
             environment: Arc::new(Vec::new()),
             identity: Identity::default(),
             working_directory: None,
+            enters_directory_first: false,
             directories: Vec::new(),
             stdin: Stdin::Null,
             resources: Default::default(),

@@ -43,20 +43,34 @@ pub(super) struct InitialTrees {
 /// Checks that the trees and settings can be loaded the way the next daemon of this run would load
 /// them.
 pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
+    let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     #[cfg_attr(
         not(feature = "full"),
         allow(unused_variables, reason = "the small build does not use etcd")
     )]
     let (plans, _) = match Applied::kept(&args.run) {
-        Some(applied) => load_applied_trees(&applied)?,
+        Some(applied) => load_for_trial(applied, &loaded.settings)?,
         None => trees::plans(&args.trees)?,
     };
-    let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     socket_group(&loaded.settings)?;
 
     #[cfg(feature = "full")]
     super::etcd_trial::check(args, &plans, &loaded.settings)?;
     Ok(())
+}
+
+/// Loads the applied trees, and fails if taking them over would move a service.
+fn load_for_trial(
+    applied: Applied,
+    settings: &Settings,
+) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+    let may_move = applied.has_earlier_defaults();
+    let applied = applied.with_trees(settings::boot::all_directories(Some(settings)));
+    let (plans, warnings) = load_applied_trees(&applied)?;
+    if may_move {
+        super::moved_services::check(&applied, &plans)?;
+    }
+    Ok((plans, warnings))
 }
 
 fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
@@ -81,7 +95,8 @@ pub(super) async fn load_initial_trees(
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
     let running = !found.is_empty();
-    let mut earlier = Applied::kept(&args.run);
+    let mut earlier = Applied::kept(&args.run)
+        .map(|applied| applied.with_trees(settings::boot::all_directories(settings)));
     if let Some(earlier) = &mut earlier
         && (running || earlier.is_ours())
     {
@@ -146,7 +161,10 @@ async fn load_from_disk(
         Some(earlier) => {
             Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() }
         }
-        None => trees::options(&args.trees),
+        None => Options {
+            trees: settings::boot::all_directories(settings),
+            ..trees::options(&args.trees)
+        },
     };
     let earlier_sources = taken_over.map(Applied::sources).unwrap_or_default();
     let saved = Saved::open(args.history.as_deref(), &args.run, earlier_sources);

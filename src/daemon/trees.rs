@@ -43,7 +43,7 @@ pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failu
 
 /// Returns the options for reading the files, apart from the variables.
 pub(crate) fn options(trees: &Trees) -> Options {
-    let mut options = Options::of_this_process();
+    let mut options = crate::settings::boot::tree_options();
     options.environment.extend(crate::settings::boot::environment(&trees.files));
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
@@ -168,25 +168,6 @@ pub(crate) fn linked_directory() -> Option<PathBuf> {
 
 fn has_parent_component(path: &Path) -> bool {
     path.components().any(|part| part == Component::ParentDir)
-}
-
-/// Warns of services that inherit a working directory which will not follow its symbolic link.
-pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
-    let mut workers = plans.iter().flat_map(|plan| &plan.workers);
-    let worker = workers.find(|w| {
-        w.working_directory.is_none()
-            && w.external.is_none()
-            && w.unit.is_none()
-            && w.container.is_none()
-    })?;
-    let link = linked_directory()?;
-    let target = std::env::current_dir().ok()?;
-    Some(format!(
-        "warning: {} keeps {} as its working directory even if the symlink {} is changed\nhint: set working_directory = \"${{dir}}\" to follow the symlink",
-        worker.path,
-        target.display(),
-        link.display()
-    ))
 }
 
 /// Warns of a tree that is Pacemaker's to start, unless its resource agent is starting it.

@@ -5,7 +5,7 @@
 //! * Commands use shell syntax.
 //!
 //! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts
-//! it.
+//! it. Only a crash loop stops the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -52,6 +52,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let mut root = new_root(asked, &directory, &out.left);
     let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut errors);
     root.set("order", string("dependencies"));
+    root.set("intensity", "5");
     root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
     root.set("defaults.stop", "{ kill = \"group\" }");
 

@@ -9,7 +9,9 @@ use std::ffi::c_char;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
-use crate::image::{BOUND, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_UMASK, Header, Limit, Step};
+use crate::image::{
+    BOUND, DIRECTORY_FIRST, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_UMASK, Header, Limit, Step,
+};
 use crate::start::Inherited;
 use crate::sys::raw;
 use crate::wire::EXTRAS;
@@ -161,6 +163,10 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
             raw(libc::SYS_umask, [head.umask as usize, 0, 0, 0, 0]);
         }
 
+        let directory_flags = head.flags & (HAS_DIRECTORY | DIRECTORY_FIRST);
+        if directory_flags == HAS_DIRECTORY | DIRECTORY_FIRST {
+            step!(Step::Directory, libc::SYS_chdir, job.directory);
+        }
         if head.flags & HAS_IDS != 0 {
             step!(Step::Groups, libc::SYS_setgroups, head.groups, job.groups);
             step!(Step::Group, libc::SYS_setresgid, head.gid, head.gid, head.gid);
@@ -175,7 +181,7 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
                 return Err((Step::Lease, libc::ESRCH as isize));
             }
         }
-        if head.flags & HAS_DIRECTORY != 0 {
+        if directory_flags == HAS_DIRECTORY {
             step!(Step::Directory, libc::SYS_chdir, job.directory);
         }
 

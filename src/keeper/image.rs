@@ -23,6 +23,8 @@ pub struct Image {
     pub environment: Vec<Vec<u8>>,
     /// The working directory.
     pub directory: Option<Vec<u8>>,
+    /// Whether the directory is entered before the change of user, instead of after it.
+    pub enters_directory_first: bool,
     /// The source of standard input.
     pub stdin: Stdin,
     /// The user and groups to run as, or `None` to keep the keeper's.
@@ -153,6 +155,7 @@ pub(crate) const HAS_UMASK: u32 = 4;
 pub(crate) const HAS_NICE: u32 = 8;
 pub(crate) const HAS_OOM: u32 = 16;
 pub(crate) const BOUND: u32 = 32;
+pub(crate) const DIRECTORY_FIRST: u32 = 64;
 
 const VERSION: u32 = 1;
 
@@ -211,6 +214,9 @@ impl Image {
         if let Some(directory) = &self.directory {
             head.flags |= HAS_DIRECTORY;
             head.directory = reserve(directory.len());
+        }
+        if self.enters_directory_first {
+            head.flags |= DIRECTORY_FIRST;
         }
         if self.ids.is_some() {
             head.flags |= HAS_IDS;

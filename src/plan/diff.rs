@@ -100,6 +100,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         failsafe: _,
         mount: _,
         tree_has_mounts: _,
+        has_default_directory: _,
+        tree_directory: _,
         is_engine_ambiguous: _,
         bound,
     } = old;

@@ -11,6 +11,11 @@ use crate::util::values::{encoding, nearest};
 
 const ARGUMENT_PREFIX: &str = "${arg.";
 
+/// Returns whether an argument of the instance decides if `path` is absolute.
+pub(crate) fn begins_with_argument(path: &std::path::Path) -> bool {
+    path.as_os_str().as_encoded_bytes().starts_with(ARGUMENT_PREFIX.as_bytes())
+}
+
 /// Returns the plan of one instance of a template. The error names the missing or unknown argument.
 pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<WorkerPlan, String> {
     let mut plan = template.clone();
@@ -85,10 +90,15 @@ fn substitute_arguments(
 
 /// Calls `fill` on every string in a plan that may contain an argument.
 pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
+    let base = plan.tree_directory.clone();
     let path = |path: &mut PathBuf, fill: &mut dyn FnMut(&mut String)| {
+        let was_open = begins_with_argument(path);
         let mut text = encoding::from_path(path);
         fill(&mut text);
         *path = encoding::to_path(&text);
+        if was_open && let Some(base) = &base {
+            *path = base.join(&path);
+        }
     };
 
     plan.command

@@ -14,7 +14,7 @@ pub(crate) mod external;
 pub mod failing;
 pub mod failover;
 pub(crate) mod files;
-mod instance;
+pub(crate) mod instance;
 pub(crate) mod mounts;
 pub mod outline;
 pub mod patience;
@@ -184,6 +184,11 @@ pub struct WorkerPlan {
     pub identity: Identity,
     /// The working directory, or `None` for that of woodward.
     pub working_directory: Option<PathBuf>,
+    /// Whether `working_directory` is the default. It is then entered before the user and the
+    /// sandbox apply, as if the service had inherited it.
+    pub has_default_directory: bool,
+    /// The directory of the root tree file, if the service's relative paths begin there.
+    pub tree_directory: Option<Arc<std::path::Path>>,
     /// The directories that are created before each start, owned by the service's user.
     pub directories: Vec<PathBuf>,
     /// The source of standard input.
@@ -295,6 +300,11 @@ impl WorkerPlan {
             && self.container.is_none()
             && self.unit.is_none()
             && self.supervisord.is_none()
+    }
+
+    /// Returns the working directory, unless it is the default.
+    pub(crate) fn written_directory(&self) -> Option<&PathBuf> {
+        self.working_directory.as_ref().filter(|_| !self.has_default_directory)
     }
 
     /// Returns the keys that are typed to stop the service.

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::file;
+use super::{Settings, file};
+use crate::tree::Options;
 use crate::tree::syntax::head;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
@@ -31,9 +32,32 @@ pub(crate) fn directory() -> Option<PathBuf> {
         return Some(trees);
     }
 
+    user_directory()
+}
+
+/// Returns the `trees` directory that the user units name.
+fn user_directory() -> Option<PathBuf> {
     let config =
         std::env::var_os("XDG_CONFIG_HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
     Some(config.or_else(|| Some(super::read::home()?.join(".config")))?.join("woodward/trees"))
+}
+
+/// Returns the directories from which a unit may start trees: that of the setting `trees`, and
+/// those that the packaged units name whatever the setting is.
+pub(crate) fn all_directories(settings: Option<&Settings>) -> Vec<PathBuf> {
+    let mut all = vec![PathBuf::from(SYSTEM_DIRECTORY)];
+    all.extend(settings.and_then(|settings| std::path::absolute(&settings.trees).ok()));
+    all.extend(user_directory());
+    // The run state stores them as JSON.
+    all.retain(|directory| directory.to_str().is_some());
+    all.dedup();
+    all
+}
+
+/// Returns the options for reading a tree as it would run on this host.
+pub(crate) fn tree_options() -> Options {
+    let settings = super::load(&[]).ok().map(|loaded| loaded.settings);
+    Options { trees: all_directories(settings.as_ref()), ..Options::of_this_process() }
 }
 
 /// Returns the tree files in `directory`, sorted by name.

@@ -34,13 +34,25 @@ pub(crate) fn find(
         Scope::System => "services without a `working_directory` run in /",
         Scope::User => "services without a `working_directory` run in ~",
     };
+    let with_own_unit: HashSet<&str> = rendering
+        .units
+        .iter()
+        .filter(|unit| unit.values(Section::Service, "WorkingDirectory").next().is_some())
+        .map(|unit| unit.path.as_str())
+        .collect();
     for worker in &plan.workers {
+        let has_other_user =
+            worker.identity.user.is_some() && with_own_unit.contains(&*worker.path);
         let runs_here =
             worker.external.is_none() && worker.container.is_none() && worker.unit.is_none();
         match &worker.working_directory {
             None if runs_here => add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text),
             Some(directory) if runs_here && directory.is_relative() => {
                 let text = "a relative `working_directory` begins in /, or in ~ for a user";
+                add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text);
+            }
+            Some(_) if worker.has_default_directory && has_other_user => {
+                let text = "a service whose `user` cannot enter the directory of the tree file runs in / instead";
                 add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text);
             }
             _ => {}

@@ -147,7 +147,8 @@ fn a_service_that_inherits_the_directory_of_an_earlier_release_is_reported() {
         }
         switch_link(&bed, "1");
         let current = bed.path().join("current");
-        bed.run_with(&[current.join("t.toml")], |command| match is_from_shell {
+        // Only the services of an init or of an installed file inherit their directory.
+        bed.run_with(&[current.join("t.toml"), "--init".into()], |command| match is_from_shell {
             true => command.current_dir(&current).env("PWD", &current),
             false => command.current_dir(&current).env_remove("PWD"),
         });

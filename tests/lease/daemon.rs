@@ -172,6 +172,7 @@ impl Daemon {
             environment: Arc::new(vec![("PATH".to_owned(), "/usr/sbin:/usr/bin:/bin".to_owned())]),
             identity: Identity::default(),
             working_directory: None,
+            enters_directory_first: false,
             directories: Vec::new(),
             stdin: Stdin::Null,
             resources: Default::default(),

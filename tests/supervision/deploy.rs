@@ -277,7 +277,7 @@ fn a_tree_started_through_a_symlink_follows_the_link() {
             &directory.join("app"),
             &format!("#!/bin/sh\necho {release} > ../ran\nexec sleep 1000\n"),
         );
-        let tree = "id = \"t\"\n[[child]]\nid = \"app\"\ncommand = \"./app\"\nworking_directory = \"${dir}\"\n";
+        let tree = "id = \"t\"\n[[child]]\nid = \"app\"\ncommand = \"./app\"\n";
         std::fs::write(directory.join("site.toml"), tree).expect("a file");
     }
     symlink("one", &current).expect("a link");

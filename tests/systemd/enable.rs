@@ -49,8 +49,8 @@ fn enable_keeps_a_link_and_a_tree_that_is_disabled_while_it_runs_stays_disabled(
     let enable = format!(
         "{shell} ln -sfn shop /srv/current; cd /srv/current; woodward enable shop.toml 2>&1"
     );
-    assert!(bed.sh(&enable).contains("follow a switch of /srv/current only"));
-    assert!(bed.sh("systemctl cat woodward@shop").contains("WorkingDirectory=-/srv/current"));
+    assert!(!bed.sh(&enable).contains("working_directory"));
+    assert!(bed.sh("cat /etc/woodward/trees/shop.toml").contains("/srv/current/shop.toml"));
 
     bed.sh(
         "systemctl start woodward@shop && woodward disable shop && systemctl restart woodward@shop",
@@ -66,7 +66,7 @@ fn enable_keeps_a_link_and_a_tree_that_is_disabled_while_it_runs_stays_disabled(
 fn a_tree_joins_the_shared_unit_if_that_is_enabled() {
     let bed = Systemd::up(&two_service_tree(), unchanged);
     let shell = project(&bed, "root");
-    bed.sh("systemctl enable --now woodward && printf '[defaults]\\nworking_directory = \"${dir}\"\\n' >>/srv/shop/shop.toml");
+    bed.sh("systemctl enable --now woodward");
 
     let output = bed.sh(&format!("{shell} woodward enable shop.toml --var release=v3 2>&1"));
     assert!(output.contains("enabled woodward.service") && !output.contains("warning"), "{output}");

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use crate::daemon::capacity;
-use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker, pinned_directory};
+use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker};
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 use crate::plan::container::Engine;
 use crate::plan::{Plan, WorkerPlan, failing, programs, site, together};
@@ -47,7 +47,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn check_all(args: Args) -> Result<Code, Failure> {
-    let mut options = Options { vars: args.vars, strict: true, ..Options::of_this_process() };
+    let mut options = Options { vars: args.vars, strict: true, ..settings::boot::tree_options() };
     options.init |= args.init;
     let uses_defaults = args.files.is_empty();
     let files = if uses_defaults { default_files()? } else { args.files };
@@ -102,7 +102,6 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
         plans.push(plan);
     }
     warnings.extend(capacity::warning(&plans));
-    warnings.extend(pinned_directory(&plans));
     warnings.extend(outside_pacemaker(&plans));
     (plans, warnings)
 }

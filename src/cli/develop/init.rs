@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::daemon::trees::is_id;
+use crate::settings::boot;
 use crate::tree::syntax::write;
 use crate::tree::{self, Files, Foreign, Severity};
+use crate::util::input;
 use crate::util::report::{self, Code, Failure};
 
 /// The usual names of the files that `woodward import` converts.
@@ -54,12 +56,7 @@ fn init(args: &Args) -> Result<Code, Failure> {
     }
 
     let file = args.output.clone().unwrap_or_else(|| format!("{id}.toml").into());
-    // The command was typed for this directory, wherever the tree is stored.
-    let directory = if here.join(&file).parent() == Some(&here) {
-        "\"${dir}\"".to_owned()
-    } else {
-        write::string(&here.to_string_lossy())
-    };
+    let directory = directory_line(&here, &file);
     let name = file.to_string_lossy();
     let name = shlex::try_quote(&name).unwrap_or_default();
 
@@ -110,6 +107,17 @@ fn init(args: &Args) -> Result<Code, Failure> {
     written.map(|()| Code::Done)
 }
 
+/// Returns the line that makes the services run in `here`, for which the command was typed. It is
+/// empty if that is the default.
+fn directory_line(here: &Path, file: &Path) -> String {
+    let is_beside = here.join(file).parent() == Some(here);
+    let is_installed = boot::tree_options().trees.iter().any(|it| input::is_same_file(it, here));
+    if is_beside && !is_installed {
+        return String::new();
+    }
+    format!("working_directory = {}\n", write::string(&here.to_string_lossy()))
+}
+
 fn id_of_directory(directory: &Path) -> String {
     let name = write::id(&directory.file_name().unwrap_or_default().to_string_lossy());
     // A leading dash would make the name of the file an option.
@@ -131,7 +139,7 @@ fn check(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Returns the tree file. `directory` and `command` are TOML values.
+/// Returns the tree file. `directory` is a whole line or empty, and `command` is a TOML value.
 fn text(id: &str, directory: &str, command: &str) -> String {
     let id = write::string(id);
     format!(
@@ -141,8 +149,7 @@ order = "dependencies"   # services start in parallel, except as `after` require
 
 # These keys apply to every service.
 [defaults]
-working_directory = {directory}
-# A service that crashes more than 5 times in 10 minutes is parked: it stays down while
+{directory}# A service that crashes more than 5 times in 10 minutes is parked: it stays down while
 # the others keep running, and is started again after 5 minutes.
 limit = {{ intensity = 5, period = "10m", retry_after = "5m" }}
 

@@ -56,7 +56,7 @@ pub(super) fn boot_directory() -> Result<PathBuf, Failure> {
 
 fn enable(args: &Args) -> Result<(), Failure> {
     let file = absolute(&head::follow_pointer(&through_links(&args.file)));
-    let mut options = Options { vars: args.vars.clone(), ..Options::of_this_process() };
+    let mut options = Options { vars: args.vars.clone(), ..boot::tree_options() };
     let id = match head::tree_id(&file, &options) {
         Some(id) => id,
         None => load(&file, &options)?.tree.id.to_string(),
@@ -114,15 +114,6 @@ fn enable(args: &Args) -> Result<(), Failure> {
         plan.workers.iter().any(|it| it.working_directory.is_none() && !it.task);
     if !inherits_directory {
         working_directory = None;
-    }
-    if let Some(link) = &working_directory
-        && input::resolved(link) != *link
-    {
-        print_stderr(format_args!(
-            "warning: the services without a working_directory follow a switch of {} only when woodward itself is restarted\n\
-             hint: set working_directory = \"${{dir}}\" in [defaults]",
-            link.display()
-        ));
     }
 
     if let Some((client, endpoint)) = running {
@@ -344,7 +335,14 @@ fn enable_unit(
     report::print(&format!("enabled {}\n", unit.name));
 
     if unit.is_shared() {
-        warn_about_sharing(entry, working_directory);
+        // A proxy for a container or a unit does not pass its directory on.
+        let is_inherited = plan.workers.iter().any(|it| {
+            it.working_directory.is_none()
+                && it.external.is_none()
+                && it.container.is_none()
+                && it.unit.is_none()
+        });
+        warn_about_sharing(entry, working_directory.filter(|_| is_inherited));
     }
     let uses_journal =
         plan.workers.iter().any(|it| !matches!(it.output, Output::File { .. } | Output::Null));
@@ -378,7 +376,7 @@ fn warn_about_sharing(entry: &Path, working_directory: Option<&Path>) {
     if let Some(directory) = working_directory {
         print_stderr(format_args!(
             "warning: at boot, the services without a working_directory will not run in {}\n\
-             hint: set working_directory = \"${{dir}}\" in [defaults]",
+             hint: write that directory as their working_directory",
             directory.display()
         ));
     }

@@ -345,17 +345,21 @@ impl<'a> Project<'a> {
     fn convert_restart(&mut self, service: &Service<'a>, node: &mut Node) {
         let policy = self.restart_policy(service);
         let is_oneshot = self.awaited.contains(&(service.name, Condition::Completed));
+        if is_oneshot {
+            node.set("kind", string("oneshot"));
+        }
         match policy {
-            _ if is_oneshot => node.set("kind", string("oneshot")),
-            Restart::Always => {}
-            Restart::OnFailure(_) => node.set("restart", string("transient")),
+            // Unlike a temporary one-shot, this one holds back the services that wait for it.
+            Restart::No if is_oneshot => {}
+            Restart::Always if !is_oneshot => {}
+            Restart::Always | Restart::OnFailure(_) => node.set("restart", string("transient")),
             Restart::No => node.set("restart", string("temporary")),
         }
         match policy {
             Restart::OnFailure(Some(count)) => {
                 node.set("limit", format!("{{ intensity = {count}, period = \"1h\" }}"))
             }
-            Restart::No | Restart::Always if is_oneshot => {
+            Restart::Always if is_oneshot => {
                 let why = "other services wait for this one to complete, so it is a one-shot that is retried until it succeeds";
                 self.report.note(service.yaml.place, &format!("{}.restart", service.path), why);
             }

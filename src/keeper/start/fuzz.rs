@@ -4,7 +4,8 @@ use std::ffi::{CStr, c_char};
 
 use super::{ImageSource, PID_DIGITS, SLOT_SIZE, Slot, StartRequest, load_job};
 use crate::image::{
-    BOUND, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_OOM, HAS_UMASK, Ids, Image, Limit, Stdin,
+    BOUND, DIRECTORY_FIRST, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_OOM, HAS_UMASK, Ids, Image,
+    Limit, Stdin,
 };
 
 const ADDITIONS: [&[u8]; 2] = [b"X=7", b"LISTEN_PID=##########"];
@@ -81,6 +82,7 @@ fn load(bytes: &[u8]) -> Option<Image> {
         arguments: argv.into_iter().map(own_string).collect(),
         environment: envp.iter().copied().map(own_string).collect(),
         directory: has(HAS_DIRECTORY).then(|| own_string(job.directory as usize)),
+        enters_directory_first: has(DIRECTORY_FIRST),
         stdin: [Stdin::Null, Stdin::Open, Stdin::Inherit][head.stdin as usize],
         ids: has(HAS_IDS).then_some(Ids { uid: head.uid, gid: head.gid, groups }),
         umask: has(HAS_UMASK).then_some(head.umask),

@@ -183,6 +183,8 @@ impl StopInstructions {
             environment: Arc::new(inherited.chain(self.environment.clone()).collect()),
             identity: self.identity.clone(),
             working_directory: self.working_directory.clone().map(PathBuf::from),
+            // Only trees inside programs have a last stop, and they have no default directory.
+            enters_directory_first: false,
             directories: Vec::new(),
             stdin: Stdin::Null,
             resources: self.resources.clone(),

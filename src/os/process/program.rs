@@ -79,6 +79,7 @@ pub(in crate::os) fn image<'a>(
         arguments: program.command.iter().map(|word| encoding::to_bytes(word)).collect(),
         environment: others.into_iter().chain(&login).map(variable).collect(),
         directory: program.working_directory.as_ref().map(|d| d.as_os_str().as_bytes().to_vec()),
+        enters_directory_first: program.enters_directory_first,
         stdin: match program.stdin {
             Stdin::Null => image::Stdin::Null,
             Stdin::Open => image::Stdin::Open,

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::ExitCode;
 
 use nix::errno::Errno;
@@ -94,26 +95,17 @@ fn replace_standard_descriptors(settings: &Settings) -> Result<(), StageError> {
     Ok(())
 }
 
-/// Enters the service's working directory. `here` is the stage's own, from before the mounts.
-fn enter_working_directory(
-    settings: &Settings,
-    here: Option<std::path::PathBuf>,
-) -> Result<(), StageError> {
-    match (&settings.directory, &settings.mounts) {
-        (Some(directory), _) => {
-            std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
-        }
-        // Enter the working directory again. The current one refers to the old mounts, through
-        // which everything would be writable.
-        (None, Some(_)) => {
-            let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
-            if !stays {
-                std::env::set_current_dir("/").map_err(StageError::at_step(Step::Directory))?;
-            }
-        }
-        (None, None) => {}
+fn enter_directory(directory: &Path) -> Result<(), StageError> {
+    std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))
+}
+
+/// Enters the directory `here` again after the mounts, or `/` if they hide it. The current one
+/// refers to the old mounts, through which everything would be writable.
+fn reenter_directory(here: Option<&Path>) -> Result<(), StageError> {
+    if here.is_some_and(|here| enter_directory(here).is_ok()) {
+        return Ok(());
     }
-    Ok(())
+    enter_directory(Path::new("/"))
 }
 
 fn set_up_and_exec(
@@ -147,9 +139,16 @@ fn set_up_and_exec(
     // loss of privileges.
     scheduling::apply(&settings)?;
 
+    let first_directory = settings.directory.as_deref().filter(|_| settings.enters_directory_first);
+    if let Some(directory) = first_directory {
+        enter_directory(directory)?;
+    }
     let here = std::env::current_dir().ok();
     if let Some(mounts) = &settings.mounts {
         mounts::set_up(mounts)?;
+        if first_directory.is_some() {
+            reenter_directory(here.as_deref())?;
+        }
     }
 
     for &(resource, soft, hard) in &settings.limits {
@@ -176,7 +175,11 @@ fn set_up_and_exec(
             )));
         }
     }
-    enter_working_directory(&settings, here)?;
+    match &settings.directory {
+        Some(directory) if first_directory.is_none() => enter_directory(directory)?,
+        None if settings.mounts.is_some() => reenter_directory(here.as_deref())?,
+        _ => {}
+    }
     if settings.no_new_privileges || !settings.read_only.is_empty() {
         // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })

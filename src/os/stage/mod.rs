@@ -74,6 +74,9 @@ struct Settings {
     /// The user ID, the group ID and the supplementary groups.
     ids: Option<(u32, u32, Vec<u32>)>,
     directory: Option<PathBuf>,
+    /// Whether `directory` is entered before the mounts and the change of user.
+    #[serde(default)]
+    enters_directory_first: bool,
     capabilities: Option<Vec<u8>>,
     no_new_privileges: bool,
     seccomp: bool,
@@ -234,6 +237,7 @@ pub(super) fn prepare(
         umask: image.umask,
         ids: image.ids.as_ref().map(|ids| (ids.uid, ids.gid, ids.groups.clone())),
         directory: image.directory.as_ref().map(path),
+        enters_directory_first: image.enters_directory_first,
         capabilities: sandbox.capabilities.clone(),
         // Without CAP_SETPCAP the bounding set cannot be reduced, so use `no_new_privileges` to
         // keep the service from regaining capabilities.

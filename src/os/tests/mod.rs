@@ -32,6 +32,7 @@ fn program(path: &str, command: &[&str]) -> Program {
         environment: Arc::new(vec![("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         identity: Identity::default(),
         working_directory: None,
+        enters_directory_first: false,
         directories: Vec::new(),
         stdin: Stdin::Null,
         resources: Default::default(),

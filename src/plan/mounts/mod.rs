@@ -35,7 +35,7 @@ impl WorkerPlan {
     pub(crate) fn awaited_directories(&self) -> impl Iterator<Item = &Path> {
         // supervisord knows no such wait, and systemd waits for the mounts of a unit by itself.
         let waits = self.supervisord.is_none() && self.unit.is_none() && !self.task;
-        let own = self.directories.iter().chain(&self.working_directory).map(PathBuf::as_path);
+        let own = self.directories.iter().chain(self.written_directory()).map(PathBuf::as_path);
         own.chain(self.mount.as_deref().and_then(Path::parent)).filter(move |_| waits)
     }
 

@@ -34,6 +34,7 @@ mod gates;
 mod group;
 pub(super) mod impact;
 pub(super) mod inbox;
+mod kept_stops;
 mod monitoring;
 mod outdated;
 mod persist;

@@ -28,7 +28,7 @@ use crate::plan::KillMode;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::embedding::task::panic_message;
 use crate::runtime::probes::health::HealthMonitor;
-use crate::runtime::recovery::state_log::{RestoredState, StopSent};
+use crate::runtime::recovery::state_log::{KeptStops, RestoredState, StopSent};
 use crate::runtime::worker::{Adoption, WorkerState};
 use crate::tree;
 use crate::util::sort::CollectMap;
@@ -56,6 +56,9 @@ impl Dispatcher {
         self.renew_unbegun_stops(&saved);
         self.report_adopted_groups();
         self.save_everything();
+        // The state log has the stops of the previous run now. A file that remains is replaced at
+        // the end of this run.
+        let _ = self.persistence.state_log.keep_stops(KeptStops::new());
         self.watch_run_state();
     }
 
@@ -159,7 +162,12 @@ impl Dispatcher {
     /// Hands all trees except inactive groups to the engine, and stops the found processes that
     /// belong to none of them.
     fn add_all_trees(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
-        self.step_engine(EngineInput::SetSavedStops(self.saved.stops()));
+        // The stops of a run that gave up count as saved only while the trees are added, so that
+        // their services do not run for a moment. Afterwards they are ordinary stops.
+        let kept_stops = self.persistence.state_log.kept_stops();
+        let mut stops = self.saved.stops();
+        stops.extend(kept_stops.keys().cloned());
+        self.step_engine(EngineInput::SetSavedStops(stops));
         for tree in self.table.trees() {
             if self.is_inactive_group(&tree.id) {
                 continue;
@@ -170,6 +178,10 @@ impl Dispatcher {
             self.add_or_adopt_tree(tree, saved, of_it);
         }
         self.step_engine(EngineInput::ExpectTrials(Vec::new()));
+        if !kept_stops.is_empty() {
+            self.step_engine(EngineInput::SetSavedStops(self.saved.stops()));
+            self.repeat_stops(kept_stops);
+        }
         // The previous daemon may have died between saving a stop and carrying it out.
         for path in self.engine.unenforced_saved_stops() {
             self.request(&path, Verb::Stop { with_dependents: false });

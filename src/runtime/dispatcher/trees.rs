@@ -118,6 +118,7 @@ impl Dispatcher {
                 self.context.os.report_finishing();
             }
             self.persistence.state_log.remove();
+            self.keep_stops_for_next_run();
             // This fails only if the daemon has stopped waiting.
             let _ = end.send(std::mem::take(&mut self.trees.ends));
         }

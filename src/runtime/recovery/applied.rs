@@ -94,6 +94,10 @@ pub struct Applied {
     environment: RunEnvironment,
     host: String,
     init: bool,
+    /// The `trees` directories when the run began. A later change of the setting must not move
+    /// running services. 0.10 does not store them.
+    #[serde(default)]
+    trees: Option<Vec<PathBuf>>,
     /// The command line of the run. Earlier versions do not store it.
     #[serde(default)]
     start: Option<StartCommand>,
@@ -153,6 +157,7 @@ impl Applied {
             ),
             host: options.host.clone(),
             init: options.init,
+            trees: Some(options.trees.clone()),
             start: None,
             is_continued: false,
             at: options.at.clone(),
@@ -277,6 +282,17 @@ impl Applied {
     /// still in effect.
     pub fn is_ours(&self) -> bool {
         self.keeper == keeper_identity()
+    }
+
+    /// Returns whether a daemon of 0.10 wrote this configuration, so that its services were started
+    /// with the defaults of that release.
+    pub(crate) fn has_earlier_defaults(&self) -> bool {
+        self.trees.is_none()
+    }
+
+    /// Stores the `trees` directories, unless the run has them already.
+    pub(crate) fn with_trees(self, directories: Vec<PathBuf>) -> Applied {
+        Applied { trees: self.trees.or(Some(directories)), ..self }
     }
 
     /// Stores the command line of the run.
@@ -432,7 +448,8 @@ impl Applied {
         let host = self.host.clone();
         let at = self.at.clone();
         let files = Files::default().with(layers(&self.set));
-        Options { environment, host, init: self.init, at, files, ..Options::default() }
+        let trees = self.trees.clone().unwrap_or_default();
+        Options { environment, host, init: self.init, at, files, trees, ..Options::default() }
     }
 
     /// Returns the options for reading the saved files, with `layer` as the runtime overrides of

@@ -20,6 +20,7 @@ pub(in crate::runtime) fn program(
         environment: plan.environment.clone(),
         identity: plan.identity.clone(),
         working_directory: plan.working_directory.clone(),
+        enters_directory_first: plan.has_default_directory,
         directories: plan.directories.clone(),
         stdin: plan.stdin,
         resources: plan.cgroup_limits(),

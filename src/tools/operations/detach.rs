@@ -177,6 +177,7 @@ fn wait_and_report(
 
     print_storage_warnings(&target);
     print_notices(&diagnosis.events());
+    report_stops(&target);
     let failure = found.failure();
     if failure.is_some() {
         diagnosis.explain_failures();
@@ -198,6 +199,24 @@ fn wait_and_report(
             };
             report::print(&format!("{up}; {runs}"));
             Ok(Code::Done)
+        }
+    }
+}
+
+/// Names the children that stay down because an operator has stopped them in an earlier run.
+fn report_stops(target: &Target) {
+    let Ok(client) = target.client() else { return };
+    let reports = client.endpoints().iter().filter_map(|endpoint| client.status(endpoint, "").ok());
+
+    for child in reports.flat_map(|report| report.rows) {
+        if child.state == State::Stopped
+            && let Some(cause @ Cause::Stopped { saved: false, .. }) = child.cause()
+        {
+            report::print_stderr(format_args!(
+                "note: {0} stays down, because it was {1} before this start\nhint: woodward start {0}",
+                child.path,
+                printable(&cause.to_string())
+            ));
         }
     }
 }

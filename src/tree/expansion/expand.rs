@@ -52,6 +52,8 @@ pub struct Reader {
     pub unknown_siblings: Vec<rules::UnknownSibling>,
     /// See [`crate::tree::Options::is_for_units`].
     pub is_for_units: bool,
+    /// The directory of the root file, if it is the default working directory.
+    pub default_directory: Option<std::sync::Arc<std::path::Path>>,
     /// The environment of woodward.
     pub own_environment: BTreeMap<String, String>,
     /// The keys of every child, for an apply. It is `None` if the caller does not need them.
@@ -131,6 +133,7 @@ impl Reader {
             sockets: Vec::new(),
             has_init_step: false,
             is_for_units: false,
+            default_directory: None,
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),

@@ -398,7 +398,7 @@ pub const INHERITED: &[Key] = &[
         "working_directory",
         Kind::Path,
         "",
-        "The working directory of the service. Default: woodward's working directory.",
+        "The working directory of the service. Default: the directory of the root tree file.",
     )
     .exported()
     .proved()

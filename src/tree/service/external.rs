@@ -220,6 +220,8 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     WorkerPlan {
         identity: whole.identity,
         working_directory: whole.working_directory,
+        has_default_directory: whole.has_default_directory,
+        tree_directory: whole.tree_directory,
         environment: whole.environment,
         environment_files: whole.environment_files,
         environment_refusal: whole.environment_refusal,

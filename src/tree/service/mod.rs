@@ -6,6 +6,7 @@ mod busy;
 pub(super) mod console;
 pub(crate) mod contained;
 pub(super) mod credentials;
+pub(in crate::tree) mod directory;
 pub(super) mod environment;
 pub(crate) mod environment_file;
 mod environment_layers;

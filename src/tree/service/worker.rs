@@ -10,6 +10,7 @@ use woodward_engine::spec::{self, Restart, Shutdown, Status};
 use super::console;
 use super::contained;
 use super::credentials;
+use super::directory::ServiceDirectory;
 use super::environment::{Environment, EnvironmentKeys, Selection};
 use super::external;
 use super::health;
@@ -38,7 +39,7 @@ use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, TableEntry};
 use crate::tree::syntax::written_keys::ChildKeys;
 use crate::util::diagnostic::source::Span;
-use crate::util::values::{encoding, quantities};
+use crate::util::values::quantities;
 
 /// Plans a service. Returns its specification, and the names in its `after` with their positions.
 pub fn worker(
@@ -99,7 +100,11 @@ pub fn worker(
     let contained =
         contained::read(&settings, &reader.own_environment, &mut reader.environments, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
-    let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
+    // The programs of a supervisord.conf inherit their directory, as they do from supervisord.
+    let of_tree = reader.default_directory.clone().filter(|_| program.is_none() && !task);
+    let directory = ServiceDirectory::read(&settings, of_tree);
+    let mut plan =
+        build_plan(reader, &settings, path.clone(), oneshot, engines, &directory, own.span);
     mount::read(reader, own, &settings, &mut plan, mode);
     if let Some(program) = program {
         program.apply_to(&mut plan);
@@ -370,19 +375,13 @@ fn build_plan(
     path: String,
     oneshot: bool,
     environment: &Environment,
+    directory: &ServiceDirectory,
     span: Span,
 ) -> WorkerPlan {
-    let working_directory = settings.text("working_directory").map(|dir| encoding::to_path(&dir));
     let lazy = sockets::is_lazy(settings);
     let id = ChildPath::new(&path).id().to_owned();
 
-    // A container's working directory is inside it, but the service's own files are on the host.
-    let is_contained = settings.table("container").is_some();
-    let base = if is_contained { None } else { working_directory.as_ref() };
-    let at = |path: &str| {
-        let path = encoding::to_path(path);
-        base.map_or_else(|| path.clone(), |dir| dir.join(&path))
-    };
+    let at = |path: &str| directory.resolve(path);
     let (environment, secret_names) =
         reader.environments.shared(&mut reader.vars, span, environment);
 
@@ -466,7 +465,9 @@ fn build_plan(
         failsafe: false,
         bound: Bound::No,
         passes: passes(settings),
-        working_directory: working_directory.clone(),
+        working_directory: directory.path.clone(),
+        has_default_directory: directory.is_default,
+        tree_directory: directory.of_tree.clone(),
     }
 }
 

@@ -93,9 +93,10 @@ fn manager_slice(options: &Options) -> &'static str {
 /// Returns the dependencies that notice such a failure of a unit, if it can have one.
 fn trigger_keys(unit: &Unit) -> &'static [&'static str] {
     let can_fail = |line: &Line| {
+        let may_be_missing = line.key == "WorkingDirectory" && line.value.starts_with('-');
         line.value.starts_with("append:")
             || line.key == "ExecStart" && line.why.key == "output.file"
-            || FALLIBLE_KEYS.iter().any(|key| line.key.starts_with(key))
+            || !may_be_missing && FALLIBLE_KEYS.iter().any(|key| line.key.starts_with(key))
     };
     if !unit.name.ends_with(".socket") && !unit.lines.iter().any(can_fail) {
         return &[];

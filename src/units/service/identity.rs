@@ -81,6 +81,8 @@ impl Writer<'_> {
             let made = overlaps_directories(&self.plan.directories, directory);
             let (may_miss, rule) = if made {
                 ("-", "The directory may be missing until ExecStartPre= creates it.")
+            } else if self.plan.has_default_directory {
+                ("-", "The directory of the tree file, if the service can enter it.")
             } else {
                 ("", "The working directory.")
             };

@@ -53,6 +53,12 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
     hang::within(path, READ_TIMEOUT, |path| path.canonicalize()).unwrap_or_else(|_| path.to_owned())
 }
 
+/// Returns whether both paths lead to the same file or directory.
+pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
+    let inode = |path| hang::stat(path).map(|file| (file.st_dev, file.st_ino));
+    matches!((inode(one), inode(other)), (Ok(one), Ok(other)) if one == other)
+}
+
 /// Reads a regular file for a hint or a warning. It never consumes a pipe, and it waits only
 /// briefly.
 pub(crate) fn peek(path: &Path, length: usize) -> Option<Vec<u8>> {

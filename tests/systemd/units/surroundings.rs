@@ -67,7 +67,6 @@ fn excuse(observation: &str) -> Option<&'static str> {
         (_, "env.WOODWARD_PATH") => None,
         (_, "env.WOODWARD_GENERATION") => Some("no-generation"),
         (_, "SigIgn") => Some("systemd-defaults"),
-        ("bare", "directory") => Some("working-directory"),
         ("bare", "signals") => Some("leftovers-killed"),
         (_, "Umask" | "Groups") => Some("not-inherited"),
         (_, name) if name.starts_with("env.") || name.starts_with("limit.") => {
@@ -113,7 +112,7 @@ fn a_service_sees_the_same_in_every_mode_or_the_difference_is_reported() {
                 assert_eq!(seen.get(name), expected.get(name), "{flag}: {name}\n{report}");
             }
         }
-        assert_eq!(seen["bare:directory"], "/");
+        assert_eq!(seen["bare:directory"], "/srv/t");
         if flag == "--mode=native" {
             assert_eq!(
                 seen["bare:signals"], "main TERM",
@@ -139,7 +138,7 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
     for (flag, mode) in [("--mode=auto", "native mode"), ("--plain", ", plain")] {
         let dangers = ["working-directory:", "secret-in-unit:", "harden-extras:"];
         let text = report(
-            "harden = 'strict'\nenvironment.DB = '${env.DB_PASSWORD}'",
+            "harden = 'strict'\nuser = 'nobody'\nenvironment.DB = '${env.DB_PASSWORD}'",
             "--env=DB_PASSWORD=hunter22",
             flag,
         );
@@ -155,7 +154,10 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
 fn a_first_apply_reports_the_working_directory() {
     let mut bed = Bed::up();
     bed.write(
-        &[("t.toml".to_owned(), "id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'".to_owned())],
+        &[(
+            "t.toml".to_owned(),
+            "id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\nuser = 'nobody'".to_owned(),
+        )],
         "/srv",
     );
 

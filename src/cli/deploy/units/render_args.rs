@@ -209,7 +209,7 @@ impl RenderArgs {
     /// Returns the options for reading the tree as on the target host. The caller's environment is
     /// left out, except for the variables named with `--env`.
     pub fn tree_options(&self, vars: &[(String, String)]) -> tree::Options {
-        let here = tree::Options::of_this_process();
+        let here = crate::settings::boot::tree_options();
         let given = |given: &String| match given.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
             None => here
@@ -222,6 +222,7 @@ impl RenderArgs {
             environment: self.env.iter().filter_map(given).collect_map(),
             host: self.host.clone().unwrap_or_else(|| here.host.clone()),
             dir: self.dir.clone(),
+            trees: here.trees.clone(),
             is_for_units: true,
             ..tree::Options::default()
         }

@@ -46,7 +46,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn show(args: Args) -> Result<Code, Failure> {
-    let options = Options { vars: args.set, ..Options::of_this_process() };
+    let options = Options { vars: args.set, ..crate::settings::boot::tree_options() };
     let style = Style::for_stdout();
 
     if let Some(asked) = &args.path {

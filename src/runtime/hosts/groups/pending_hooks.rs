@@ -105,6 +105,7 @@ impl PendingHooks {
             environment: std::sync::Arc::new(environment.into_iter().collect()),
             identity: worker.identity.clone(),
             working_directory: worker.working_directory.clone(),
+            enters_directory_first: worker.has_default_directory,
             directories: Vec::new(),
             stdin: crate::plan::Stdin::Null,
             resources: worker.cgroup_limits(),

@@ -26,6 +26,7 @@
 
 #[cfg(any(test, fuzzing))]
 pub(in crate::runtime) mod fuzz;
+mod kept_stops;
 mod records;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,7 @@ use crate::os::own_process::run_state;
 use crate::record::Record;
 use crate::util::atomic_file;
 use crate::util::task::spawn;
+pub(in crate::runtime) use kept_stops::KeptStops;
 pub(in crate::runtime) use records::{
     LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath, StopSent,
 };

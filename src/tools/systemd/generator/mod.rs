@@ -203,8 +203,8 @@ fn generate_tree(
     taken: &BTreeSet<String>,
     last: &[GeneratedUnit],
 ) -> Result<Vec<GeneratedUnit>, String> {
-    let here = tree::Options::of_this_process();
-    let reading = tree::Options { host: here.host, is_for_units: true, ..tree::Options::default() };
+    let tree::Options { host, trees, .. } = settings::boot::tree_options();
+    let reading = tree::Options { host, trees, is_for_units: true, ..tree::Options::default() };
     let (reading, keys) = tree::read_for_apply(tree, &reading);
     let plan = reading.plan.ok_or_else(|| {
         let errors = reading.diagnostics.iter().filter(|wrong| wrong.severity == Severity::Error);

@@ -299,9 +299,13 @@ impl<'s> ServiceImporter<'s> {
             }
         };
 
-        // One-shots have a different default restart type.
-        let default = if oneshot { "transient" } else { "permanent" };
-        if restart_type != default {
+        // A one-shot without `restart` is not repeated after a failure, as with `Restart=no`.
+        let is_default = if oneshot {
+            restart_type == "transient" && service.restart == "no"
+        } else {
+            restart_type == "permanent"
+        };
+        if !is_default {
             self.set("restart", string(restart_type));
         }
         self.import_exit_statuses(service, restart_type);

@@ -1,0 +1,79 @@
+//! Keeps an upgrade from 0.10 from moving a service to another working directory.
+//!
+//! 0.10 ran a service without `working_directory` in woodward's own directory. An upgrade restarts
+//! nothing, so the service would move only at its next crash, and would then miss its data.
+
+use std::path::{Path, PathBuf};
+
+use crate::plan::Plan;
+use crate::runtime::recovery::applied::Applied;
+use crate::tree::{self, Options};
+use crate::util::input;
+use crate::util::report::{Code, Failure};
+use crate::util::values::{encoding, shell_quote};
+
+/// Fails if one of the `plans` of a run of 0.10 gives a service another directory than it has. The
+/// calling process must have the working directory of the keeper.
+pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    let mut commands = Vec::new();
+
+    for (source, plan) in applied.sources().iter().zip(plans) {
+        // The services of an init still inherit their directory, as all services did in 0.10.
+        let options =
+            Options { vars: source.vars.clone(), init: true, ..applied.options_as_seen() };
+        let Ok((earlier, _)) = tree::load(&source.file, &options) else { continue };
+
+        let known = lines.len();
+        for (old, new) in earlier.workers.iter().zip(&plan.workers) {
+            let from = old.working_directory.as_deref().unwrap_or(Path::new("."));
+            if let Some(to) = &new.working_directory
+                && from != to
+                && !is_unmoved(from, to)
+            {
+                lines.push(describe(&new.path, from, to));
+            }
+        }
+        if lines.len() > known {
+            let file = shell_quote(&[source.file.display().to_string()]);
+            commands.push(format!("woodward apply {file}"));
+        }
+    }
+
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot take over: services now run in the directory of their tree file by default, so these would move at their next start:\n{}",
+        lines.join("\n")
+    );
+    Err(Failure::new(Code::Config, message).hint(format!(
+        "write that line in the table of each service and apply it with {}, which restarts them once; then repeat the upgrade",
+        commands.join(" and ")
+    )))
+}
+
+/// Compares the directories by inode, because the path of the tree file may have symbolic links.
+/// The relative path `from` need not exist yet, so the directories in which both begin count too.
+fn is_unmoved(from: &Path, to: &Path) -> bool {
+    let depth = from.components().filter(|part| part.as_os_str() != ".").count();
+    input::is_same_file(from, to)
+        || to.ancestors().nth(depth).is_some_and(|base| input::is_same_file(Path::new("."), base))
+}
+
+fn describe(service: &str, from: &Path, to: &Path) -> String {
+    let Ok(from) = std::path::absolute(from) else {
+        return format!(
+            "  {service}, from a deleted directory to {}; write {}",
+            to.display(),
+            line_for(to)
+        );
+    };
+    let from: PathBuf = from.components().collect();
+    format!("  {service}, from {} to {}; write {}", from.display(), to.display(), line_for(&from))
+}
+
+fn line_for(directory: &Path) -> String {
+    let text = encoding::from_path(directory).replace("${", "$${");
+    format!("working_directory = {}", toml::Value::from(text))
+}
