@@ -121,11 +121,6 @@ pub fn mount_table(data: &[u8]) {
     }
 }
 
-/// Searches the index of a Git repository.
-pub fn git_index(data: &[u8]) {
-    tree::named_files::git::fuzz::index(data);
-}
-
 /// Parses an sd_notify message.
 pub fn notify(data: &[u8]) {
     os::channels::notify::fuzz::message(&String::from_utf8_lossy(data));
@@ -276,7 +271,7 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 26] = [
+    const TARGETS: [(&str, Target); 25] = [
         ("acs_database", acs_database),
         ("admission", admission),
         ("applied_copy", applied_copy),
@@ -288,7 +283,6 @@ mod tests {
         ("expansion", expansion),
         ("failsafe_message", failsafe_message),
         ("giop_reply", giop_reply),
-        ("git_index", git_index),
         ("http_reply", http_reply),
         ("ini", ini),
         ("keeper_wire", keeper_wire),

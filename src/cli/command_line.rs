@@ -74,7 +74,8 @@ impl CommandLine {
             let error = |what: &str| usage_error(format!("{option}: {what}"));
             let value = match (valued.contains(&name), flags.contains(&name), value) {
                 (true, _, Some(value)) => value.to_owned(),
-                (true, _, None) => {
+                // An option that is in both lists takes a value only after `=`.
+                (true, false, None) => {
                     let next = args.pop_front().ok_or_else(|| error("a value is missing"))?;
                     next.into_string().map_err(|_| error("not UTF-8"))?
                 }

@@ -75,7 +75,7 @@ start, stop, restart, reload:
                 --arg NAME=VALUE (start), --only (restart),
                 --dry-run, --now (stop, restart), --save (stop)
 rollback:       -m TEXT, --dry-run, --now, --no-wait, --timeout TIME,
-                --environment stored|current
+                --environment stored|current, --exact=false
 attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
@@ -336,7 +336,7 @@ fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure>
 fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
     let line = parse_client(
         args,
-        &["to", "environment", "message", "timeout"],
+        &["to", "environment", "exact", "message", "timeout"],
         &["exact", "dry-run", "no-wait", "now"],
     )?;
     let mut operands = line.paths();
@@ -348,7 +348,11 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
         tree: operands.pop(),
         to: line.text("to"),
         environment: line.text("environment"),
-        exact: line.has("exact"),
+        exact: line.last("exact", |text| match text {
+            "" | "true" => Ok(true),
+            "false" => Ok(false),
+            _ => Err("expected true or false".to_owned()),
+        })?,
         rollout: None,
         dry_run: line.has("dry-run"),
         now: line.has("now"),

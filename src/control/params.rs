@@ -109,10 +109,15 @@ impl Params {
 
     /// Removes a boolean parameter. It is true if given without a value, and false if missing.
     pub(super) fn flag(&mut self, name: &str) -> Result<bool, ApiError> {
-        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(false) };
+        Ok(self.optional_flag(name)?.unwrap_or(false))
+    }
+
+    /// Like [`Params::flag`], but returns `None` if the parameter is missing.
+    pub(super) fn optional_flag(&mut self, name: &str) -> Result<Option<bool>, ApiError> {
+        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(None) };
         match self.pairs.remove(at).1.as_str() {
-            "" | "1" | "true" => Ok(true),
-            "0" | "false" => Ok(false),
+            "" | "1" | "true" => Ok(Some(true)),
+            "0" | "false" => Ok(Some(false)),
             other => Err(ApiError::with_code(
                 Code::Usage,
                 format!("cannot read {name}={other}: expected true or false"),

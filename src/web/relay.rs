@@ -106,8 +106,8 @@ const ROUTES: &[Route] = &[
     post("cluster/start", &["group"], Role::Operator),
     post("cluster/maintenance", &["on", "text"], Role::Admin),
     // `file` is not allowed, so only the files that the daemon was started with can be applied.
-    post("apply", &["text", "undo", "dry_run", "expect"], Role::Admin),
-    post("rollback", &["text", "to", "environment", "dry_run", "expect"], Role::Admin),
+    post("apply", &["text", "undo", "exact", "dry_run", "expect"], Role::Admin),
+    post("rollback", &["text", "to", "environment", "exact", "dry_run", "expect"], Role::Admin),
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.

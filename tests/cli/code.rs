@@ -509,13 +509,8 @@ fn enable_says_that_a_reboot_would_undo_a_rollback() {
 
     bed.write("shop.toml", &tree.replace("sleep 1000", "false"));
     check(&bed, &["apply"], 1, &[]);
-    check(&bed, &["rollback"], 0, &["reboot"]);
-    check(
-        &bed,
-        &["enable", "shop.toml"],
-        0,
-        &["after a reboot, will read", "shop.toml, which differs"],
-    );
+    check(&bed, &["rollback"], 0, &["at a boot"]);
+    check(&bed, &["enable", "shop.toml"], 0, &["is still on disk at", "at a boot, would run it"]);
     bed.stop();
 }
 

@@ -15,7 +15,6 @@ mod help;
 mod init;
 mod instances;
 mod logs;
-mod modified_code;
 mod options;
 pub mod overhead;
 mod projects;

@@ -85,22 +85,30 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
 }
 
 #[test]
-fn an_exact_rollback_is_exact_on_the_host() {
+fn a_rollback_changes_no_host_until_the_operator_has_decided_about_files_and_passwords() {
     let operator = Operator::new("");
-    let host = operator.host("a", super::TREE);
-    write(&operator.bed, "t.toml", TREE);
+    let hosts = ["a", "b"].map(|name| operator.host(name, super::TREE));
+    write(&operator.bed, "t.toml", &format!("{TREE}environment_file = '-env'"));
     for name in ["one", "two"] {
+        hosts[1].write("env", &format!("PASSWORD={name}"));
         write_release(&operator, name);
-        operator.run(0, &["apply", "t.toml", "-H", "a"]);
+        operator.run(0, &["apply", "t.toml", "-H", "a,b"]);
     }
+    write(&hosts[1], "app/extra", "the host's");
 
-    write(&host, "app/extra", "the host's");
-    operator.run(1, &["rollback", "--exact", "-H", "a"]).shows("app/extra is new");
-    assert_eq!(release_of(&host), both("two"));
+    operator
+        .run(1, &["rollback", "-H", "a,b"])
+        .shows("app/extra is new")
+        .shows("run woodward rollback -H a,b --exact=false");
+    operator
+        .run(1, &["rollback", "-H", "a,b", "--exact=false"])
+        .shows("older values of PASSWORD")
+        .shows("-H a,b --environment current");
+    assert_eq!(hosts.each_ref().map(release_of), [both("two"), both("two")]);
 
-    fs::remove_file(host.path().join("app/extra")).expect("it is there");
-    operator.run(0, &["rollback", "--exact", "-H", "a"]);
-    assert_eq!(release_of(&host), both("one"));
+    operator.run(0, &["rollback", "-H", "a,b", "--exact=false", "--environment", "current"]);
+    assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
+    assert_eq!(hosts[1].read("app/extra"), "the host's");
 }
 
 #[test]
@@ -173,7 +181,7 @@ fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
     assert_eq!(key(), before);
 
     write(&host, "app/media/upload", "picture");
-    operator.run(0, &["rollback", "-H", "a"]);
+    operator.run(0, &["rollback", "-H", "a", "--exact=false"]);
     assert_eq!((release_of(&host), key()), (both("one"), before));
     assert!(host.read("app/media/upload") == "picture" && !host.path().join("app/plugin").exists());
 }

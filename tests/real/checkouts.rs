@@ -86,72 +86,58 @@ impl Site {
 }
 
 #[test]
-fn a_plain_rollback_only_names_output_that_was_not_rebuilt_and_an_exact_one_refuses_it() {
+fn a_rollback_refuses_output_that_was_not_rebuilt() {
     let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'lock']"));
     site.sh("echo page >dist/cache");
     site.deploy("v2", 0);
     site.deploy("v3", 0);
 
-    site.sh("git checkout -q v1");
-    let text = site.expect("rollback --to 1", 1);
-    assert!(text.contains("run `woodward apply ") && !text.contains("git -C"), "{text}");
-
     site.sh("git checkout -q v2");
     let generation = site.0.generation("t/web");
-    let text = site.expect("rollback --exact", 1);
-    for part in [
-        "dist/server.js differs",
-        "dist/client-v2.js is missing",
-        "dist/client-v3.js is new",
-        "revision 2",
-    ] {
-        assert!(text.contains(part), "{text}");
+    for command in ["rollback", "rollback --exact", "rollback --to 2", "apply --undo"] {
+        let text = site.expect(command, 1);
+        for part in [
+            "dist/server.js differs",
+            "dist/client-v2.js is missing",
+            "dist/client-v3.js is new",
+            "not those of revision 2",
+        ] {
+            assert!(text.contains(part), "{command}: {text}");
+        }
     }
     assert_eq!(site.0.generation("t/web"), generation);
 
-    // This is a known limit of the plain rollback. Beside one unchanged file, the later output
-    // looks like a rotating cache, so the wrong release starts.
-    let text = site.serves_after("rollback", "v3");
-    for part in ["server.js differs", "has not checked", "run woodward rollback t --to 2"] {
-        assert!(text.contains(part), "{text}");
-    }
-
     site.sh("sh build");
-    assert!(!site.serves_after("rollback t --to 2 --exact", "v2").contains("has not checked"));
+    site.serves_after("rollback", "v2");
     site.sh("git checkout -q v1; sh build");
     site.serves_after("apply", "v1");
 }
 
 #[test]
-fn a_rotating_cache_does_not_block_a_rollback() {
-    let init = "git init -q; echo static >>.git/info/exclude
-        for it in dist static; do mkdir $it; touch $it/cache $it/page-1; done";
+fn the_hint_of_a_refused_way_back_starts_the_files_on_disk() {
+    for command in ["rollback t", "rollback t --to 1 -m broken", "apply --undo"] {
+        let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
+        site.sh("echo 'src/a-*' >>.git/info/exclude; for n in $(seq 120); do touch src/a-$n; done");
+        site.deploy("v2", 0);
+        let text = site.expect(command, 1);
+        assert!(text.contains("src/app differs") && text.contains("more\n"), "{text}");
 
-    // The release changes a named file, or only a file that no service names.
-    for code in ["src/other", "lock"] {
-        let site = Site::start(init, &format!("{WEB}files = ['dist', 'src', 'static']"));
-        site.sh("for it in dist static; do echo page >$it/cache; mv $it/page-1 $it/page-2; done");
-        site.sh(&format!("echo new >{code}; git commit -qam backend"));
-        site.expect("apply", 0);
-
-        site.sh("touch static/page-3; git checkout -q v1");
-        let text = site.serves_after("rollback", "v1");
-        for part in ["going back to revision 1", "page-1 is missing", "has not checked"] {
-            assert!(text.contains(part), "{code}: {text}");
-        }
+        site.sh("git checkout -q v1; sh build");
+        let way_out = format!("{command} --exact=false");
+        let text = site.expect(command, 1);
+        assert!(text.contains(&format!("run woodward {way_out}\n")), "{text}");
+        let text = site.serves_after(&way_out, "v1");
+        assert!(text.contains("a-1 is new") && !text.contains("removed file"), "{text}");
+        site.sh("test -e src/a-120");
     }
 }
 
 #[test]
-fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
+fn a_rollback_after_a_refused_release_stays_whatever_is_on_disk() {
     let site = Site::with_build_in_the_tree();
     for name in ["v2", "v3"] {
         site.commit(name);
-        let text = site.serves_after("apply", name);
-        assert!(
-            text.contains("t/build counts as a build") && !text.contains("t/install counts"),
-            "{text}"
-        );
+        site.serves_after("apply", name);
     }
 
     site.commit("typo");
@@ -160,19 +146,17 @@ fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
         text.contains("server.js is missing") && !text.contains("nothing was changed"),
         "{text}"
     );
-    site.serves_after("rollback", "v3");
-    site.commit("unknown");
-    site.expect("rollback", 1);
+    let generation = site.0.generation("t/web");
+    assert!(site.expect("rollback", 1).contains("not those of revision 3"));
+    assert!(site.expect("rollback --exact=false", 0).contains("stays at revision 3"));
+    assert_eq!(site.0.generation("t/web"), generation);
 
-    site.sh("git checkout -q v2");
+    site.sh("git checkout -q v2; sh build");
     let installed = site.0.read("installed");
-    for command in ["rollback", "apply"] {
-        let text = site.serves_after(command, "v2");
-        assert!(
-            text.contains("woodward restart t/install") && !text.contains("skips t/build"),
-            "{text}"
-        );
-    }
+    assert!(site.expect("rollback", 1).contains("run woodward rollback t --to 2"));
+    let text = site.serves_after("rollback t --to 2", "v2");
+    assert!(text.contains("skips t/build") && text.contains("skips t/install"), "{text}");
+    site.serves_after("apply --var n=2", "v2");
     assert_eq!(site.0.read("installed"), installed);
 }
 
@@ -187,60 +171,59 @@ fn a_rollback_keeps_the_running_release_after_a_hook_has_emptied_the_output() {
     site.commit("typo");
     site.0.write("wanted", "typo");
     site.expect("apply", 1);
-    let text = site.serves_after("rollback", "v2");
-    assert!(text.contains("stays at revision 2") && text.contains("still on disk"), "{text}");
-    assert!(text.contains("server.js is missing") && text.contains("has not checked"), "{text}");
-
-    // This time the hook also changes the commit.
-    site.sh("git checkout -q v2; sh build");
-    site.expect("apply --var n=2", 1);
-    assert!(site.serves_after("rollback", "v2").contains("app differs"));
+    assert!(site.expect("rollback", 1).contains("server.js is missing"));
+    assert!(site.serves_after("rollback --exact=false", "v2").contains("stays at revision 2"));
 }
 
 #[test]
-fn going_back_builds_again_after_a_restart_has_deployed() {
+fn an_apply_builds_again_after_a_restart_has_deployed() {
     let site = Site::with_build_in_the_tree();
-    let restart_and_reset = |name: &str| {
-        site.commit(name);
-        site.serves_after("restart --all", name);
-        // A dry run waits for the comparison that the restart has begun.
-        site.expect("apply --dry-run", 0);
-        site.sh("git reset -q --keep v1");
-    };
+    site.commit("v2");
+    site.serves_after("restart --all", "v2");
+    // A dry run waits for the comparison that the restart has begun.
+    site.expect("apply --dry-run", 0);
 
-    // No apply has seen the build run yet.
-    restart_and_reset("v2");
-    site.expect("rollback", 1);
-    site.serves_after("apply", "v1");
-
-    restart_and_reset("v3");
-    site.serves_after("rollback", "v1");
-    restart_and_reset("v4");
+    site.sh("git reset -q --keep v1");
+    assert!(site.expect("rollback --to 1", 1).contains("server.js differs"));
     site.serves_after("apply", "v1");
 }
 
 #[test]
-fn a_rollback_builds_again_if_a_release_has_changed_only_output_that_no_service_names() {
-    let steps = step("build", "cp src/other ../page; sh build; ! grep unbuildable ../page")
-        + &step("migrate", "cat src/other >>../migrated; ! grep refused src/other");
+fn an_apply_repeats_the_steps_that_have_failed_or_have_run_for_a_refused_release() {
+    let steps = step("build", "cat src/app >>../built; sh build")
+        + &step("migrate", "cat src/app >>../migrated; test ! -e ../locked");
+    let children = format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']");
+    let site = Site::start(INIT, &children);
+    let runs = || ["built", "migrated"].map(|name| site.0.read(name).replace('\n', " "));
 
-    for (page, code) in [("live", 0), ("unbuildable", 1), ("refused", 1)] {
-        let children =
-            format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']");
-        let site = Site::start(INIT, &children);
-        site.sh("echo good >src/other");
-        site.commit("v2");
-        site.serves_after("apply", "v2");
-        site.sh(&format!("echo {page} >src/other; git commit -qam page"));
-        site.expect("apply", code);
-        assert_eq!(site.0.read("page").trim(), page);
-        let migrated = site.0.read("migrated");
+    let lock = site.0.write("locked", "");
+    site.commit("v2");
+    site.expect("apply", 1);
+    crate::support::daemon::kill_the_daemon(&site.0);
 
-        site.sh("git checkout -q v2");
-        site.serves_after("rollback", "v2");
-        assert_eq!(site.0.read("page"), "good\n", "{page}");
-        assert_eq!(site.0.read("migrated"), migrated, "{page}");
+    site.sh("git checkout -q v1");
+    assert!(site.expect("apply --dry-run", 0).contains("t/build runs again"));
+    site.expect("apply", 1);
+    std::fs::remove_file(lock).expect("it is there");
+    for _ in 0..2 {
+        site.serves_after("apply", "v1");
+        assert_eq!(runs(), ["v1 v2 v1 ", "v1 v2 v1 v1 "]);
     }
+    assert_eq!(site.0.read("site/dist/server.js"), "v1\n");
+}
+
+#[test]
+fn a_restarted_build_lets_a_rollback_pass() {
+    let site = Site::with_build_in_the_tree();
+    for name in ["v2", "v3"] {
+        site.commit(name);
+        site.serves_after("apply", name);
+    }
+
+    site.sh("git checkout -q v2");
+    site.expect("rollback", 1);
+    site.expect("restart t/build", 0);
+    site.serves_after("rollback", "v2");
 }
 
 #[test]
@@ -253,25 +236,6 @@ fn a_rollback_skips_a_migration_that_has_left_its_tracked_dump_as_it_was() {
     site.sh("git checkout -q v1; sh build");
     assert!(site.serves_after("rollback", "v1").contains("skips t/migrate"));
     assert_eq!(site.0.read("migrated"), "v1\nv2\n");
-}
-
-#[test]
-fn a_build_that_was_skipped_for_its_restored_output_is_named_by_the_next_apply() {
-    let build = step("build", "cp src/other ../installed; sh build");
-    let site =
-        Site::start(INIT, &format!("{build}{WEB}files = ['dist', 'src']\nafter = ['build']"));
-    site.sh("echo dependency >src/other");
-    site.commit("v2");
-    site.expect("apply", 0);
-
-    site.sh("git checkout -q v1; sh build");
-    for command in ["rollback", "apply"] {
-        let text = site.expect(command, 0);
-        assert!(text.contains("woodward restart t/build"), "{command}: {text}");
-    }
-    site.expect("restart t/build", 0);
-    assert_eq!(site.0.read("installed"), "");
-    site.0.wait("the end of the note", |_| !site.expect("apply", 0).contains("skips"));
 }
 
 #[test]
@@ -319,14 +283,15 @@ fn no_rollback_runs_a_migration() {
 }
 
 #[test]
-fn a_rollback_passes_over_a_change_of_the_configuration_to_reach_the_commit() {
+fn the_code_on_disk_does_not_choose_the_target_of_a_rollback() {
     let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
     site.deploy("v2", 0);
     site.expect("apply --var n=2", 0);
 
     site.sh("git checkout -q v1; sh build");
-    assert!(!site.expect("rollback --to 2", 1).contains("git -C"));
-    assert!(site.serves_after("rollback", "v1").contains("going back to revision 1"));
+    let text = site.expect("rollback", 1);
+    assert!(text.contains("not those of revision 2") && text.contains("t --to 1"), "{text}");
+    site.serves_after("rollback t --to 1", "v1");
 }
 
 #[test]
@@ -341,13 +306,13 @@ fn no_kind_of_repository_lets_a_rollback_start_a_commit_that_was_never_deployed(
         site.commit("v2");
         assert!(site.expect("rollback", 1).contains("app differs"));
 
-        site.sh("git checkout -q v1; touch src/upload");
+        site.sh("git checkout -q v1");
         site.serves_after("rollback", "v1");
     }
 }
 
 #[test]
-fn no_hint_resets_a_repository_that_ignores_the_files() {
+fn no_hint_resets_a_repository_above_the_project() {
     for (init, is_tracked) in [("git init -q ..; echo site >../.gitignore", false), (INIT, true)] {
         let site = Site::start(init, &format!("{WEB}files = ['src']"));
         site.deploy("bad", 1);
@@ -384,7 +349,7 @@ fn a_rollback_goes_back_after_the_old_migration_has_refused_the_way_back() {
 
     // The output of the second build is the same as that of the first, or has a timestamp.
     for (stamp, command) in
-        [("true", "rollback"), ("true", "rollback --exact"), ("date +%N >dist/stamp", "rollback")]
+        [("true", "rollback --to 1"), ("date +%N >dist/stamp", "rollback --to 1 --exact=false")]
     {
         let site =
             Site::start(INIT, &format!("{migrate}{WEB}files = ['dist']\nafter = ['migrate']"));
@@ -410,9 +375,7 @@ fn a_skipped_migration_has_a_note_until_it_has_run() {
 
     site.sh("git checkout -q v1; sh build");
     let text = site.serves_after("rollback", "v1");
-    let notes: Vec<&str> =
-        text.lines().filter(|it| it.starts_with("note:") && it.contains("t/migrate")).collect();
-    assert!(matches!(notes[..], [only] if only.contains("will run t/migrate")), "{text}");
+    assert_eq!(text.matches("will run t/migrate").count(), 1, "{text}");
     assert!(!site.expect("rollback", 0).contains("t/migrate"));
     site.expect("apply --var n=2", 0);
     assert!(has_note() && site.expect("status", 0).contains("note: the next start"));
@@ -423,22 +386,25 @@ fn a_skipped_migration_has_a_note_until_it_has_run() {
 }
 
 #[test]
-fn an_exact_rollback_runs_no_build_and_stays_after_a_refused_release() {
-    let site = Site::with_build_in_the_tree();
-    for name in ["v2", "v3"] {
-        site.commit(name);
-        site.serves_after("apply", name);
-    }
-    site.commit("typo");
-    site.expect("apply", 1);
-    assert!(site.expect("rollback --exact", 1).contains("not those of revision 3"));
+fn status_has_one_note_about_the_disk_after_a_rollback() {
+    let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
+    site.sh("sed -i 's/vars.n = 1/vars.n = 2/' t.toml");
+    site.deploy("v2", 0);
+    site.sh("git checkout -q v1 src; sh build; touch src/upload");
+    site.serves_after("rollback --exact=false", "v1");
 
-    // A plain rollback would build here.
-    site.sh("git checkout -q v2");
-    assert!(site.expect("rollback --exact --dry-run", 1).contains("dist/server.js is missing"));
-    site.sh("sh build");
-    let text = site.serves_after("rollback --exact", "v2");
-    assert!(text.contains("skips t/build") && text.contains("skips t/install"), "{text}");
+    let revisions = site.0.client_ok(&["revisions"]);
+    assert_eq!(revisions.matches("note:").count(), 1, "{revisions}");
+    assert!(revisions.contains("rolled back"), "{revisions}");
+}
+
+#[test]
+fn an_automatic_rollback_restores_the_configuration_whatever_is_on_disk() {
+    let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
+    site.sh("touch src/upload; sed -i 's/! grep bad/false \\&\\& grep bad/' t.toml");
+    let text = site.expect("apply --rollback", 1);
+    assert!(text.contains("upload is new") && text.contains("; rolled back"), "{text}");
+    assert_eq!(site.0.state("t/web"), "up");
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn assert_serves(bed: &Bed, name: &str) {
 }
 
 #[test]
-fn an_apply_and_a_rollback_serve_what_their_build_has_made() {
+fn an_apply_serves_what_its_build_has_made_and_a_rollback_runs_no_step() {
     let bed = start(TREE);
     sh(&bed, "echo v2 >1/src/name");
     let preview = apply(&bed, &["--dry-run"], 0);
@@ -82,13 +82,11 @@ fn an_apply_and_a_rollback_serve_what_their_build_has_made() {
     assert_eq!(bed.client(&["rollback"]).status.code(), Some(1));
 
     sh(&bed, "echo v2 >1/src/name");
-    let text = bed.client_ok(&["rollback"]);
-    assert!(
-        text.contains("not exactly") && text.contains("cache differs, upload is missing"),
-        "{text}"
-    );
+    bed.client_ok(&["restart", "t/build"]);
+    let text = bed.client_ok(&["rollback", "--exact=false"]);
+    assert!(text.contains("cache differs, upload is missing"), "{text}");
     assert_serves(&bed, "v2");
-    assert!(apply(&bed, &[], 0).contains("no service has changed"));
+    apply(&bed, &[], 0);
     assert_eq!(bed.read("migrated"), "v1\nv2\nbad\n");
     bed.stop();
 }
@@ -100,7 +98,7 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
     let web = bed.pid("t/web");
     let assert_stays = || {
         let text = bed.client_ok(&["rollback"]);
-        assert!(text.contains("nothing is changed") && text.contains("--to 1"), "{text}");
+        assert!(text.contains("stays at revision 2") && text.contains("--to 1"), "{text}");
         assert_eq!(bed.pid("t/web"), web);
     };
 
@@ -110,8 +108,8 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
         assert_stays();
     }
     deploy(&bed, "unmigratable", 1);
-    assert_stays();
-    assert_stays();
+    assert_eq!(bed.client(&["rollback"]).status.code(), Some(1));
+    assert_eq!(bed.pid("t/web"), web);
 
     // The build of the refused release has replaced `dist`.
     deploy(&bed, "v2", 0);
@@ -121,15 +119,33 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
 }
 
 #[test]
-fn a_rollback_builds_again_if_the_release_has_only_added_a_file() {
+fn a_rollback_is_refused_if_the_release_has_only_added_a_file() {
     let bed = start(&TREE.replace("; date +%N >dist/build-id", ""));
     deploy(&bed, "v2", 0);
     sh(&bed, "touch 1/src/page");
     apply(&bed, &[], 0);
 
-    sh(&bed, "test -e 1/dist/page; rm 1/src/page");
-    bed.client_ok(&["rollback"]);
-    assert!(!bed.path().join("1/dist/page").exists());
+    sh(&bed, "rm 1/src/page");
+    let refusal = bed.client(&["rollback"]).stderr;
+    assert!(String::from_utf8_lossy(&refusal).contains("dist/page is new"));
+    bed.stop();
+}
+
+#[test]
+fn an_apply_repeats_a_step_that_has_failed_at_the_start() {
+    let mut bed = Bed::new();
+    let tree = "id = 't'\norder = 'dependencies'\ndefaults.limit = { intensity = 0, exhausted = 'park' }\n\
+        [[child]]\nid = 'migrate'\nkind = 'oneshot'\napply_first = true\ncommand = 'test -e ${dir}/unlocked'\n\
+        [[child]]\nid = 'web'\ncommand = 'sleep 1000'\nafter = ['migrate']\n";
+    let file = bed.write("tree.toml", tree);
+    bed.run(&[file]);
+    bed.wait("the daemon", |bed| bed.client(&["status", "--json"]).status.success());
+    bed.wait("the failure", |bed| bed.state("t/migrate") == "parked");
+
+    apply(&bed, &[], 1);
+    bed.write("unlocked", "");
+    apply(&bed, &[], 0);
+    bed.wait("the service", |bed| bed.state("t/web") == "up");
     bed.stop();
 }
 
@@ -138,9 +154,7 @@ fn a_rollback_names_a_skipped_step_whose_output_is_unknown() {
     let bed = start(&TREE.replace("-current/dist", "current/src"));
     deploy(&bed, "v2", 0);
     sh(&bed, "echo v1 >1/src/name");
-    for command in ["rollback", "apply"] {
-        assert!(bed.client_ok(&[command]).contains("run woodward restart t/build"));
-    }
+    assert!(bed.client_ok(&["rollback"]).contains("run woodward restart t/build"));
 
     bed.client_ok(&["restart", "t/build"]);
     bed.client_ok(&["restart", "t/web"]);
@@ -159,7 +173,7 @@ fn the_output_of_an_incremental_build_is_never_served_with_an_earlier_source() {
         deploy(&bed, name, 1);
         sh(&bed, "echo v2 >1/src/name");
         let refusal = bed.client(&["rollback"]).stderr;
-        assert_eq!(String::from_utf8_lossy(&refusal).contains("restore or rebuild"), name == "bad");
+        assert!(String::from_utf8_lossy(&refusal).contains("dist/name differs"));
 
         apply(&bed, &[], 0);
         assert_serves(&bed, "v2");
@@ -183,9 +197,10 @@ fn a_service_follows_its_link_even_if_its_files_are_the_same() {
     sh(&bed, "cp -r 2 3; echo new >3/api/code; ln -sfn 3 current");
     bed.client_ok(&["restart", "t/api"]);
     bed.wait("the note", |bed| bed.client_ok(&["revisions", "--json"]).contains("already run it"));
-    assert!(String::from_utf8_lossy(&bed.client(&["rollback"]).stderr).contains("ln -sfn 2"));
+    let refusal = bed.client(&["rollback", "--to", "2"]).stderr;
+    assert!(String::from_utf8_lossy(&refusal).contains("ln -sfn 2"));
     sh(&bed, "ln -sfn 2 current");
-    bed.client_ok(&["rollback"]);
+    bed.client_ok(&["rollback", "--to", "2"]);
     assert!(directory().ends_with("2"));
     assert_serves(&bed, "v2");
     bed.stop();

@@ -291,7 +291,7 @@ fn an_exact_rollback_compares_the_files_again_after_its_wait() {
     let pid = bed.pid("t/names");
 
     bed.write("exposing", "");
-    let client = waiting_client(&bed, &["rollback", "--exact"]);
+    let client = waiting_client(&bed, &["rollback"]);
     bed.write("code", "2");
     end_exposure(&bed);
     let (succeeded, text) = finish(client);

@@ -92,15 +92,15 @@ fn a_rollback_changes_nothing_until_the_files_of_its_target_are_back() {
 
     switch_to(&bed, "bad");
     let text = fail(&bed, 1, &["apply", "--rollback"]);
-    assert!(text.contains("no longer on disk") && text.contains(&restore), "{text}");
+    assert!(text.contains("changed only files") && text.contains(&restore), "{text}");
     for args in [&["rollback"][..], &["rollback", "--dry-run"], &["apply", "--undo"]] {
         let text = fail(&bed, 1, args);
-        assert!(text.contains(&restore) && text.contains("woodward rollback t --to 1"), "{text}");
+        assert!(text.contains(&restore) && text.contains(" --exact=false"), "{text}");
     }
     assert_eq!(bed.row("t")["revision"], 2);
 
     switch_to(&bed, "one");
-    bed.client_ok(&["rollback", "t", "--to", "1"]);
+    bed.client_ok(&["rollback", "t"]);
     assert_eq!((bed.read("served"), bed.state("t/web")), ("one\n".into(), "up".into()));
     bed.stop();
 }
@@ -143,7 +143,7 @@ fn a_failed_revision_has_not_served_if_its_services_come_up_with_other_files() {
     write_release(&bed, "bad", "3");
     switch_to(&bed, "bad");
     let text = fail(&bed, 1, &["apply", "--rollback"]);
-    assert!(text.contains("ln -sfn one") && text.contains("--to 1"), "{text}");
+    assert!(text.contains("ln -sfn one"), "{text}");
     assert!(!bed.client_ok(&["revisions"]).contains("then served"));
     bed.stop();
 }
@@ -194,28 +194,31 @@ fn two_trees_that_name_the_same_file_are_deployed_separately() {
 }
 
 #[test]
-fn a_rollback_ignores_new_files_and_names_those_that_differ() {
+fn a_rollback_passes_an_upload_only_if_the_operator_or_the_tree_says_that_it_is_data() {
     let bed = start();
-    bed.write("one/upload.jpg", "picture");
+    fs::create_dir(bed.path().join("one/media")).expect("a directory");
+    bed.write("one/media/upload.jpg", "picture");
     assert!(bed.client_ok(&["status"]).contains("upload.jpg"));
 
     let good = bed.read("one/app.sh");
     bed.write("one/app.sh", "exit 1");
     fail(&bed, 1, &["apply"]);
-    let text = fail(&bed, 1, &["rollback"]);
-    assert!(text.contains("(app.sh differs)") && text.contains("run `woodward apply "), "{text}");
+    assert!(fail(&bed, 1, &["rollback"]).contains("app.sh differs"));
 
     bed.write("one/app.sh", &good);
-    assert!(bed.client_ok(&["rollback"]).contains("upload.jpg is new"));
-    assert_eq!((bed.state("t/web"), bed.read("one/upload.jpg")), ("up".into(), "picture".into()));
+    let text = fail(&bed, 1, &["rollback", "--dry-run"]);
+    assert!(
+        text.contains("upload.jpg is new") && text.contains("--dry-run --exact=false"),
+        "{text}"
+    );
+    bed.client_ok(&["rollback", "--exact=false"]);
+    assert_eq!([bed.state("t/web"), bed.read("one/media/upload.jpg")], ["up", "picture"]);
     assert!(!bed.client_ok(&["revisions"]).contains("boot"));
 
-    fs::create_dir(bed.path().join("one/media")).expect("a directory");
-    for number in 0..6 {
-        bed.write(&format!("one/media/{number}.jpg"), "picture");
-    }
-    bed.write("one/version.sh", "");
-    assert!(bed.client_ok(&["rollback", "--to", "1"]).contains("version.sh is new"));
+    // The directory is data for the earlier revisions too.
+    bed.write("tree.toml", &format!("{TREE}directories = ['${{dir}}/current/media']"));
+    bed.client_ok(&["apply"]);
+    bed.client_ok(&["rollback", "--to", "1"]);
     bed.stop();
 }
 
@@ -299,7 +302,7 @@ fn an_apply_names_a_changed_file_that_it_takes_for_data() {
 }
 
 #[test]
-fn an_exact_rollback_does_not_run_the_step_of_a_group_that_it_adds() {
+fn a_rollback_does_not_run_the_step_of_a_group_that_it_adds() {
     let group = "[[child]]\nid = 'g'\n[[child.child]]\nid = 'migrate'\nkind = 'oneshot'\napply_first = true
         command = ['sh', '-c', 'echo run >>${dir}/migrations']\n[[child.child]]\nid = 'web'\ncommand = 'sleep 1000'";
     let rest = "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n";
@@ -307,7 +310,7 @@ fn an_exact_rollback_does_not_run_the_step_of_a_group_that_it_adds() {
     bed.write("tree.toml", rest);
     bed.client_ok(&["apply"]);
 
-    assert!(bed.client_ok(&["rollback", "--exact"]).contains("skips t/g/migrate"));
+    assert!(bed.client_ok(&["rollback"]).contains("skips t/g/migrate"));
     assert_eq!([bed.state("t/g/web"), bed.read("migrations")], ["up", "run\n"]);
     bed.stop();
 }

@@ -110,7 +110,7 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     apply(&bed, &[], 78);
     assert_eq!(revisions(&bed)[0]["state"], "refused");
     assert_eq!(bed.client(&["rollback", "--to", "6"]).status.code(), Some(64));
-    assert!(words(&bed, &["status"]).contains("tree.toml, which differs from what runs"));
+    assert!(words(&bed, &["status"]).contains("such as at a boot, would fail"));
     bed.stop();
 }
 
@@ -318,18 +318,25 @@ fn a_rollback_takes_the_saved_variables_back() {
 }
 
 #[test]
-fn a_rollback_names_older_passwords_and_can_keep_the_current_ones() {
+fn a_rollback_brings_back_older_passwords_only_on_request() {
     let mut bed = prepare("environment_file = \"env\"");
     bed.write("env", "LEVEL=-hunter1\nSAME=1\n");
     run(&mut bed);
     bed.write("env", "LEVEL=-hunter2\nSAME=1\n");
     apply(&bed, &["--var", "r=v2"], 0);
 
-    let text = bed.client_ok(&["rollback", "--dry-run"]);
-    assert!(text.contains("older values of LEVEL;") && !text.contains("hunter"), "{text}");
+    for args in [&["rollback", "t"][..], &["rollback", "t", "--dry-run"]] {
+        let output = bed.client(args);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.contains("older values of LEVEL;") && !text.contains("hunter"), "{text}");
+        for choice in ["current", "stored"] {
+            assert!(text.contains(&format!("{} --environment {choice}", args.join(" "))), "{text}");
+        }
+    }
     bed.client_ok(&["rollback", "--environment", "current"]);
     assert!(bed.client_ok(&["rollback"]).contains("already runs"));
-    bed.client_ok(&["rollback", "--to", "1"]);
+    bed.client_ok(&["rollback", "--to", "1", "--environment", "stored"]);
     assert_eq!(served(&bed), "v1-hunter1 v2-hunter2 v1-hunter2 v1-hunter1");
 
     shut_down(&mut bed);
@@ -338,6 +345,29 @@ fn a_rollback_names_older_passwords_and_can_keep_the_current_ones() {
         text.contains("environment variable LEVEL differs") && !text.contains("SAME"),
         "{text}"
     );
+}
+
+#[test]
+fn taking_back_only_a_failed_apply_restores_its_passwords_unasked() {
+    let mut bed = prepare("environment_file = \"env\"");
+    bed.write("env", "LEVEL=a");
+    run(&mut bed);
+    bed.write("env", "LEVEL=b");
+    apply(&bed, &[], 0);
+
+    bed.write("env", "LEVEL=c");
+    apply(&bed, &["--var", "r=bad"], 1);
+    assert_eq!(bed.client(&["rollback", "--to", "1"]).status.code(), Some(1));
+    bed.client_ok(&["rollback"]);
+    bed.client_ok(&["rollback"]);
+
+    apply(&bed, &["--var", "r=bad", "--rollback"], 1);
+    apply(&bed, &["--var", "no_such=1"], 78);
+    bed.client_ok(&["rollback"]);
+    apply(&bed, &[], 0);
+    apply(&bed, &["--undo"], 0);
+    assert_eq!(served(&bed), "v1a v1b badc v1b badc v1b v1c v1b");
+    bed.stop();
 }
 
 #[test]

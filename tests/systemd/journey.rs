@@ -148,7 +148,9 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
     host.run("! psql -w -h $PWD/data -c '' postgres");
 
     host.run(&[new_password, deploying("--rollback")].join("\n"));
-    assert!(host.run("woodward rollback --to 2 --dry-run").contains("older values of PGPASSWORD"));
+    assert!(
+        host.run("! woodward rollback --to 2 --dry-run").contains("older values of PGPASSWORD")
+    );
     host.run(&deploying("--environment current"));
     host.assert_serves_across_a_reboot("v2");
 }
@@ -187,7 +189,7 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
         host.assert_serves(pages[0]);
 
         let failed = host.run(&format!("! {{ {}; }}\n! woodward rollback", deploy("bad")));
-        host.run(&format!("{}\nwoodward rollback", advice(&failed)));
+        host.run(&format!("{}\nwoodward rollback --exact=false", advice(&failed)));
         host.assert_serves(pages[0]);
         let status = host.run("woodward status");
         assert!(status.contains("media/") && !status.contains("boot"), "{status}");
@@ -225,7 +227,7 @@ fn commit_page(page: &str) -> String {
     format!("echo {page} >../origin/src/page; {git} add .; {git} commit -qm {page}")
 }
 
-/// Turns the guide's tree into that of release 0.7, which has the build as a step.
+/// Turns the guide's tree into one that has the build as a step.
 const BUILD_IN_THE_TREE: &str = r#"sed -i 's/"dist"/"-dist"/' notes.toml
 printf '%s\n' 'after = ["build"]' '[[child]]' 'id = "build"' 'kind = "oneshot"' 'command = "./build"' \
     'files = ["src"]' 'apply_first = true' >>notes.toml"#;
@@ -265,8 +267,8 @@ fn deploy_notes(host: &Host, file: &str, deploy: &str, back: &str) {
     let go_back_to = |page: &str| {
         host.run(back);
         host.assert_serves(page);
-        let status = host.run("woodward revisions");
-        assert!(!status.contains("boot"), "{status}");
+        let revisions = host.run("woodward revisions --json");
+        assert!(!revisions.contains("still on disk"), "{revisions}");
         host.run("woodward restart web");
         host.assert_serves(page);
     };
@@ -275,7 +277,7 @@ fn deploy_notes(host: &Host, file: &str, deploy: &str, back: &str) {
     host.assert_serves("v2");
 
     release("unbuildable", "!");
-    host.run("woodward rollback");
+    host.run("! woodward rollback");
     host.assert_serves("v2");
     go_back_to("v2");
 
@@ -319,7 +321,7 @@ fn one_command_deploys_a_commit_and_goes_back() {
 fn an_application_with_a_build_step_is_deployed_with_git_pull() {
     let host = host_with_notes("pull", BUILD_IN_THE_TREE);
     host.run("git clone -q ../origin .; woodward run -d notes.toml");
-    let back = "git reset --keep ORIG_HEAD && woodward rollback";
+    let back = "git reset --keep ORIG_HEAD && woodward restart notes/build && woodward rollback --exact=false";
     deploy_notes(&host, "notes.toml", "git pull && woodward apply notes.toml", back);
 }
 
@@ -336,7 +338,7 @@ fn an_application_with_a_build_step_is_deployed_with_a_link_and_pruning() {
         &host,
         "current/notes.toml",
         &deploy,
-        "ln -sfn $(cat previous) current && woodward rollback",
+        "ln -sfn $(cat previous) current && woodward rollback --exact=false",
     );
 
     // This release has the same files, and the one that runs is deleted afterwards.

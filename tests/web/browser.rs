@@ -307,6 +307,27 @@ fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_rolled_back() {
 }
 
 #[test]
+fn the_dialog_of_a_rollback_asks_about_other_files_and_older_passwords() {
+    let bed = Bed::new();
+    std::fs::create_dir(bed.path().join("app")).expect("a directory");
+    bed.write("env", "PASSWORD=first");
+    let bed = bed.start(
+        "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\nfiles = ['app']\nenvironment_file = 'env'\n\
+         command = ['sh', '-c', 'echo ${n} $PASSWORD >${dir}/served; exec sleep 1000']",
+    );
+    bed.wait_until_up();
+    bed.write("env", "PASSWORD=second");
+    bed.write("app/upload", "");
+    bed.client_ok(&["apply", "--var", "n=2"]);
+
+    let console = Console::start(&bed, &[]);
+    run_scenario("rollback", &console, &[]);
+    bed.wait("the rollback", |bed| bed.read("served") == "1 second\n");
+    drop(console);
+    bed.stop();
+}
+
+#[test]
 fn dialogs_do_not_mistake_a_stopped_service_for_a_running_one() {
     let tree = TREE.replace(
         "\"b\"\ncommand = [\"sleep\", \"1000\"]",

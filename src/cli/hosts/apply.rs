@@ -153,10 +153,9 @@ fn steps(
 
         let command = site.command(invocation.words(arguments));
         let request = match removed {
-            Some(tree) if survey.revisions.is_some() => Request::Revert(
-                Revert { tree: tree.to_owned(), to: None, socket: site.query(&[]).socket },
-                command,
-            ),
+            Some(tree) if survey.revisions.is_some() => {
+                Request::Revert(Revert::new(tree, None, site.query(&[]).socket), command)
+            }
             _ => Request::Run(command),
         };
 

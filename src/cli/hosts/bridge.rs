@@ -122,9 +122,7 @@ async fn answer(
             Request::Check(bundle) => check(bundle, &sender).await,
             Request::Apply(bundle, command) => apply(bundle, command, &sender, deploying).await,
             Request::Revert(target, command) => revert(target, command, &sender, deploying).await,
-            Request::CheckRevert(target) => {
-                print_lines(blocking(move || describe_named_files(&target)).await, &sender).await
-            }
+            Request::CheckRevert(target) => check_revert(target, &sender).await,
             Request::Survey(_) | Request::Connect(_) => return,
         };
         if let Err(problem) = &code {
@@ -245,6 +243,24 @@ async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Api
         None => Installation::prepare(&bundle),
     };
     print_lines(blocking(prepare).await.map(|installation| installation.summary), outputs).await
+}
+
+/// Lists the files that a rollback restores, and fails if the daemon would refuse it afterwards.
+async fn check_revert(mut target: Revert, outputs: &mpsc::Sender<Output>) -> Result<u8, ApiError> {
+    let dry_run = target.dry_run.take();
+    print_lines(blocking(move || describe_named_files(&target)).await, outputs).await?;
+    let Some(dry_run) = dry_run else { return Ok(0) };
+
+    // The dry run describes files that the rollback will replace, so only its errors count.
+    let (sender, mut receiver) = mpsc::channel(1);
+    let relay = async {
+        while let Some(output) = receiver.recv().await {
+            if matches!(output, Output::Error(_)) {
+                let _ = outputs.send(output).await;
+            }
+        }
+    };
+    tokio::join!(async move { execute(dry_run, &sender).await }, relay).0
 }
 
 async fn print_lines(
@@ -469,7 +485,14 @@ async fn deploy(
 /// Returns the command that takes `tree` back after `apply` has failed.
 fn rollback_of(apply: &Command, tree: &str) -> Command {
     let shared = ["--socket=", "--timeout=", "--rollout=", "--json", "--now"];
-    let mut args = vec!["rollback".to_owned(), "--message=rollback of a failed apply".to_owned()];
+    // No operator is there to answer a refusal.
+    let own = [
+        "rollback",
+        "--message=rollback of a failed apply",
+        "--exact=false",
+        "--environment=stored",
+    ];
+    let mut args = Vec::from(own.map(str::to_owned));
     args.extend(
         apply.args.iter().filter(|arg| shared.iter().any(|it| arg.starts_with(it))).cloned(),
     );

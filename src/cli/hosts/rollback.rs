@@ -13,6 +13,7 @@ use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
 use crate::control::message::ApiError;
 use crate::record::format::printable;
 use crate::util::report::{Code, Failure};
+use crate::util::values::shell_quote;
 
 /// The action for each tree, with the index of its host.
 type Actions = Vec<(usize, String, RollbackAction)>;
@@ -23,7 +24,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
 
 pub(super) async fn of_surveyed(site: &Site, hosts: &[Surveyed]) -> Result<Code, Failure> {
     let (actions, id) = choose(site, hosts)?;
-    let planned = steps(site, &actions, id, None);
+    let planned = steps(site, hosts, &actions, id, None);
     let hosts = rollout::preview(site, hosts, &planned).await;
     let change = prepare(site, &hosts, actions, planned).await;
     if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
@@ -54,7 +55,7 @@ pub(super) async fn after_failure(
 ) -> Result<(), Signal> {
     let release = Release::by_source(&rollout::all_ledgers(site, hosts), id);
     let actions = each_tree(site, hosts, |ledger| release.undo(ledger));
-    let planned = steps(site, &actions, Some(id), Some("rollback of a failed rollout"));
+    let planned = steps(site, hosts, &actions, Some(id), Some("rollback of a failed rollout"));
     let has_steps = !planned.is_empty();
     let hosts = rollout::preview(site, hosts, &planned).await;
     let mut change = prepare(site, &hosts, actions, planned).await;
@@ -185,8 +186,44 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Actions, Option<&'h
     Ok((each_tree(site, hosts, action), None))
 }
 
+/// Returns whether the hosts must end up with exactly the files of their revisions. The rollback of
+/// a failed rollout has no operator to ask.
+fn is_exact(site: &Site) -> bool {
+    !site.invocation.has("rollback") && site.invocation.values("exact").all(|it| it != "false")
+}
+
+/// Returns the hint for a host that has refused to go back until the operator decides. The host's
+/// own hint names a local command, which would not restore the files.
+pub(super) fn hint_to_decide(site: &Site, problem: &ApiError) -> Option<String> {
+    let invocation = &site.invocation;
+    if invocation.command != "rollback" && !invocation.has("undo") {
+        return None;
+    }
+
+    let repeated = |without: &str| {
+        let mut words = invocation.clone().keeping(|it| it != without).words(&invocation.arguments);
+        words.retain(|word| word != "--");
+        words.extend(site.digest.iter().flat_map(|digest| ["--digest".to_owned(), digest.clone()]));
+        words.extend(site.keep_going.then(|| "--keep-going".to_owned()));
+        format!("woodward {} -H {}", shell_quote(&words), site.selection)
+    };
+
+    let hint = problem.hint.as_ref()?;
+    if hint.contains("to keep the current values") {
+        Some(format!(
+            "to keep the current values, run {} --environment current; to bring back the older values, use --environment stored",
+            repeated("environment")
+        ))
+    } else if hint.contains("--exact") {
+        Some(format!("if these files are only data, run {} --exact=false", repeated("exact")))
+    } else {
+        None
+    }
+}
+
 fn steps(
     site: &Site,
+    hosts: &[Surveyed],
     actions: &Actions,
     id: Option<&str>,
     message: Option<&str>,
@@ -207,11 +244,15 @@ fn steps(
             Some(number) => {
                 "rollback".clone_into(&mut invocation.command);
                 invocation = invocation.with("to", Some(number.to_string()));
-                if let Some(choice) = site.invocation.values("environment").next() {
+                // `apply --rollback` and `apply --undo` restore the stored values.
+                let of_apply = (site.invocation.command == "apply").then_some("stored");
+                if let Some(choice) = site.invocation.values("environment").next().or(of_apply) {
                     invocation = invocation.with("environment", Some(choice.to_owned()));
                 }
-                if site.invocation.has("exact") {
+                if is_exact(site) {
                     invocation = invocation.with("exact", None);
+                } else if hosts[*host].survey().is_some_and(|it| it.is_exact_by_default) {
+                    invocation = invocation.with("exact", Some("false".to_owned()));
                 }
                 if let Some(id) = id {
                     invocation = invocation.with("rollout", Some(id.to_owned()));
@@ -226,13 +267,21 @@ fn steps(
             }
         };
 
-        let revert = Revert { tree: tree.clone(), to, socket: site.query(&[]).socket };
+        let revert = Revert::new(tree, to, site.query(&[]).socket);
         let request = Request::Revert(revert.clone(), site.command(invocation.words(&arguments)));
+
+        let dry_run = invocation.with("dry-run", None);
+        let before_restoring = dry_run.clone().with("exact", Some("false".to_owned()));
+        let revert = Revert {
+            is_exact: is_exact(site),
+            dry_run: Some(site.command(before_restoring.words(&arguments))),
+            ..revert
+        };
         planned.push(PlannedStep {
             host: *host,
             tree: Some(tree.clone()),
             preview: Some(Preview::Revision(revert)),
-            check: Request::Run(site.command(invocation.with("dry-run", None).words(&arguments))),
+            check: Request::Run(site.command(dry_run.words(&arguments))),
             step: Step { description, request },
         });
     }

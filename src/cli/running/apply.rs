@@ -30,6 +30,17 @@ pub struct Args {
     /// Restore the configuration from before the last apply
     #[arg(long, conflicts_with = "vars")]
     undo: bool,
+    /// With --undo, change nothing unless the named files are those from before.
+    /// With --exact=false, start the files that are on disk [default: true]
+    #[arg(
+        long,
+        requires = "undo",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    exact: Option<bool>,
     /// Roll back if a service fails to start or the timeout expires
     #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
     rollback: bool,
@@ -250,6 +261,7 @@ fn route(args: &Args, dry_run: bool) -> Route<Lines> {
         .flag("now", args.now)
         .flag("save", args.save)
         .flag("undo", args.undo)
+        .optional("exact", args.exact)
         .flag("rollback", args.rollback)
         .optional("text", args.message.as_ref())
         .optional("rollout", args.rollout.as_ref())

@@ -17,8 +17,8 @@ use crate::util::report::{self, Code, Failure};
 /// Return a tree to an earlier revision
 ///
 /// The daemon restores the stored files and variables of the revision, including
-/// saved variables, and does not change the files on disk. Repeating the command
-/// does not go back further.
+/// saved variables, and does not change the files on disk. It runs no
+/// `apply_first` step. Repeating the command does not go back further.
 /// With -H, it undoes the last rollout, and restores the files on disk too.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
@@ -29,13 +29,22 @@ pub struct Args {
     #[cfg_attr(feature = "full", arg(long, value_name = "NUMBER"))]
     pub(in crate::cli) to: Option<String>,
     /// Use the `stored` or the `current` values of environment files and secret
-    /// variables [default: stored; in a terminal, ask if they differ]
+    /// variables. It is needed if they differ; in a terminal, woodward asks
     #[cfg_attr(feature = "full", arg(long, value_name = "WHICH"))]
     pub(in crate::cli) environment: Option<String>,
-    /// Change nothing unless the named files are exactly those of the revision,
-    /// and run no `apply_first` step
-    #[cfg_attr(feature = "full", arg(long))]
-    pub(in crate::cli) exact: bool,
+    /// Change nothing unless the named files are those of the revision. With
+    /// --exact=false, start the files that are on disk [default: true]
+    #[cfg_attr(
+        feature = "full",
+        arg(
+            long,
+            value_name = "BOOL",
+            num_args = 0..=1,
+            require_equals = true,
+            default_missing_value = "true"
+        )
+    )]
+    pub(in crate::cli) exact: Option<bool>,
     /// Show what would change, and change nothing
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) dry_run: bool,
@@ -77,7 +86,8 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let mut route = routes::rollback(&tree)
         .flag("no_wait", args.no_wait)
         .flag("now", args.now)
-        .flag("exact", args.exact)
+        // A daemon of release 0.10 has the opposite default.
+        .with("exact", args.exact.unwrap_or(true))
         .optional("to", args.to.as_ref())
         .optional("text", args.message.as_ref())
         .optional("rollout", args.rollout.as_ref());
@@ -90,7 +100,7 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
-        route = route.optional("environment", confirm(&question)?.then_some("current"));
+        route = route.with("environment", if confirm(&question)? { "current" } else { "stored" });
         wait = WaitMonitor::start("roll back", &args.timeout);
     }
 
@@ -108,7 +118,9 @@ fn question_about_environment(
     let mut number = None;
     let mut names = None;
     // The real request reports any error.
-    for step in client.steps(endpoint, route.flag("dry_run", true)).ok()? {
+    for step in
+        client.steps(endpoint, route.with("environment", "stored").flag("dry_run", true)).ok()?
+    {
         if let Step::Fact(fact) = step {
             let notice: Notice<'_> = fact.part();
             number = number.or(notice.rollback_to);

@@ -54,6 +54,18 @@ pub(crate) struct Revert {
     pub to: Option<u64>,
     /// The `--socket` option.
     pub socket: Option<PathBuf>,
+    /// For a check, whether it fails if files would remain that the revision does not have.
+    #[serde(default)]
+    pub is_exact: bool,
+    /// For a check, a dry run that must succeed although the named files are not back yet.
+    #[serde(default)]
+    pub dry_run: Option<Command>,
+}
+
+impl Revert {
+    pub(crate) fn new(tree: &str, to: Option<u64>, socket: Option<PathBuf>) -> Revert {
+        Revert { tree: tree.to_owned(), to, socket, is_exact: false, dry_run: None }
+    }
 }
 
 /// A configuration that a tree is about to get.
@@ -172,6 +184,8 @@ pub(crate) struct Survey {
     /// The trees whose previewed revision needs named files that the bridge can restore. Their
     /// daemon would refuse a dry run.
     pub restorable: Vec<String>,
+    /// Whether the host's `rollback` takes `--exact=false`. In release 0.10 that is its default.
+    pub is_exact_by_default: bool,
     /// Whether every previewed tree already runs with those files.
     pub is_up_to_date: bool,
     /// The paths and providers of the previewed trees, in the form of status rows.

@@ -18,9 +18,12 @@ use super::staged::Staged;
 use crate::control::message::ApiError;
 use crate::plan::Plan;
 use crate::runtime::changes::store::stored_files;
-use crate::tree::named_files::{ChangedPath, Hashing, LeftOut, Recorded};
+use crate::tree::named_files::{
+    ChangedPath, Hashing, LeftOut, Recorded, describe_refused_rollback,
+};
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
+use crate::util::report::Code;
 use crate::util::values::encoding::{from_path, to_path};
 
 /// Returns the files of a revision as an installation, and their plan. Returns `None` if the
@@ -149,10 +152,36 @@ fn kept_files(
     Ok(Some(all))
 }
 
+/// Fails if the daemon would refuse an exact rollback after the files have been restored, because
+/// files have appeared on this host since the last copy.
+fn check_exact(destination: &Destination, revert: &Revert) -> Result<(), ApiError> {
+    let revisions = stored_files(&destination.run, &revert.tree);
+    let Some((number, target)) = revert.to.and_then(|to| revisions.get_key_value(&to)) else {
+        return Ok(());
+    };
+    let (_, running) = destination.applied.named_files(&revert.tree).unwrap_or_default();
+
+    let mut remaining = target.named.changed(&target.source.file, &running.left_out());
+    for path in &mut remaining {
+        let deployed = running.files(&path.root).unwrap_or_default();
+        path.files.retain(|file| file.before.is_none() && !deployed.contains_key(&file.name));
+    }
+    remaining.retain(|path| !path.files.is_empty());
+    if remaining.is_empty() {
+        return Ok(());
+    }
+
+    let error = describe_refused_rollback(&revert.tree, *number, &remaining);
+    Err(ApiError::with_code(Code::Failed, error).hint("if these files are data, add --exact=false"))
+}
+
 /// Returns what a rollback does to the files that the services name.
 pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
     let Some(destination) = destination else { return Ok(Vec::new()) };
+    if revert.is_exact {
+        check_exact(&destination, revert)?;
+    }
     let restored = restore(destination, revert)?;
     Ok(restored.map(|(installation, _)| installation.named.describe()).unwrap_or_default())
 }

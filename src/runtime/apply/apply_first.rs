@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use woodward_engine::Exit;
 use woodward_engine::spec::{self, Status};
 
-use super::code_on_disk::list;
 use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use crate::os::clock;
 use crate::plan::Plan;
@@ -21,7 +20,7 @@ use crate::record::format::{self, parent};
 use crate::runtime::Who;
 use crate::runtime::changes::{Refusal, Update};
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
-use crate::tree::named_files::Recorded;
+use crate::tree::named_files::{Recorded, list_paths};
 use crate::util::secrets::hide;
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
@@ -105,26 +104,14 @@ pub(super) fn expected_to_precede(proposal: &Proposal, forecast: &Forecast) -> V
     steps
 }
 
-/// Returns the marked one-shots that going back changes or adds, and does not run. Those of a
-/// supervisor that it adds run as at any start, except in an exact rollback.
+/// Returns the marked one-shots that the engine would start, if the proposal goes back.
 pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
     if proposal.purpose != Purpose::Undo {
         return Vec::new();
     }
     let marked = marked(&proposal.plan);
-    let due = due(&marked, &proposal.plan, forecast, &HashMap::new());
-
-    let mut skipped = Vec::new();
-    for step in forecast.paths.iter().filter(|it| marked.contains(&*it.path)) {
-        let is_rerun = step.what == What::Restart && is_changed(step) && step.generation == 0;
-        let is_forbidden = proposal.is_exact && matches!(step.what, What::Start | What::Restart);
-        if (is_forbidden || is_rerun || due.contains(&step.path))
-            && !proposal.may_rebuild(&step.path)
-        {
-            skipped.push(step.path.clone());
-        }
-    }
-    skipped
+    let started = forecast.paths.iter().filter(|it| matches!(it.what, What::Start | What::Restart));
+    started.filter(|it| marked.contains(&*it.path)).map(|it| it.path.clone()).collect()
 }
 
 /// Returns the refusal for a step that has failed. Unlike the released text, it does not claim that
@@ -139,7 +126,7 @@ pub(super) fn refusal_after_steps(
     let effect = if changed.is_empty() {
         "nothing was changed, except by the steps that ran".to_owned()
     } else {
-        let paths = hide(&proposal.plan.secrets, &list(&changed));
+        let paths = hide(&proposal.plan.secrets, &list_paths(&changed));
         format!("no service was restarted, but files have changed at {paths}")
     };
 
@@ -166,7 +153,7 @@ impl Attempt<'_> {
 
 impl Applier<'_> {
     /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which
-    /// of them the engine is to skip. Going back runs only builds: an old migration must not
+    /// of them the engine is to skip. Going back runs none: an old migration must not
     /// run against a newer schema, and its failure must not keep the old release down.
     pub(in crate::runtime) async fn run_one_shots_first(
         &self,
@@ -184,19 +171,11 @@ impl Applier<'_> {
             let forecast =
                 self.preview_after_earlier_runs(Attempt { id, proposal, who }, &marked).await?;
             let mut with_stale = differs.clone();
-            with_stale.extend(
-                proposal
-                    .builds
-                    .iter()
-                    .filter(|(_, it)| it.is_stale)
-                    .map(|(path, _)| (path.clone(), true)),
-            );
+            with_stale.extend(proposal.stale_steps.iter().map(|path| (path.clone(), true)));
 
-            let may_run =
-                |path: &String| proposal.purpose == Purpose::Files || proposal.may_rebuild(path);
             let next = due(&marked, &plan, &forecast, &with_stale)
                 .into_iter()
-                .find(|it| may_run(it) && !ran.contains(it));
+                .find(|it| proposal.purpose == Purpose::Files && !ran.contains(it));
             let Some(path) = next else {
                 // The engine skips the next start of these steps, so it must be about to start
                 // them.
@@ -210,15 +189,17 @@ impl Applier<'_> {
                 break;
             };
 
-            let before = proposal.possible_outputs(&path).await;
+            self.record_run(proposal, &path, false).await;
             let result = self.run_first(Attempt { id, proposal, who }, &path).await;
-            ran.push(path);
-            let recorded = self.record_step(proposal, &ran, before, result.is_ok(), who).await;
+            ran.push(path.clone());
+            let recorded = self.record_step(proposal, &ran, who).await;
+            if result.is_ok() {
+                self.record_run(proposal, &path, true).await;
+            }
             result.and(recorded)?;
             differs = self.changed_since_their_run(proposal).await?;
         }
 
-        self.record_restored_outputs(proposal).await;
         proposal.not_run =
             differs.into_iter().filter(|(_, differs)| *differs).map(|(path, _)| path).collect();
         proposal.already_run = ran;

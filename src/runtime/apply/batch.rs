@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::apply_first::expected_to_precede;
 use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
-use super::skipped_steps::{show_as_staying, still_skipped};
+use super::skipped_steps::show_as_staying;
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
@@ -81,8 +81,8 @@ pub(in crate::runtime) struct Batch {
     pub(super) changes_only_limits: bool,
     pub(super) limits: Option<Set>,
     pub(super) skips_hooks: bool,
-    /// For `rollback --exact`, the files of its target.
-    pub(super) exact_files: Option<ExactFiles>,
+    /// For going back, the files that the disk must have.
+    pub(super) exact_files: Vec<ExactFiles>,
     /// The events to record when it takes effect.
     pub(super) notices: Vec<FactLine>,
     /// What only the client learns.
@@ -227,13 +227,7 @@ impl Batch {
             }
             Operation::Undo(tree) => self.read_undo(handle.revisions(), Some(&tree), &running)?,
             Operation::Rollback { tree, to } => {
-                let read = self.read_rollback(handle.revisions(), &tree, to, &running);
-                // The target is known only now, and the full list of differences says more than a
-                // plain refusal.
-                if let Some(files) = &self.exact_files {
-                    files.check()?;
-                }
-                read?
+                self.read_rollback(handle.revisions(), &tree, to, &running)?
             }
             Operation::Remove(tree) => {
                 if source_of(&self.earlier, &tree).is_none() || self.earlier.sources().len() == 1 {
@@ -257,13 +251,9 @@ impl Batch {
             let tree = proposal.source.id.clone();
             let Some(ledger) = stored.ledgers.get(&tree) else { continue };
             let (_, files) = self.earlier.named_files(&tree).unwrap_or_default();
-            if proposal.steps().next().is_some() {
-                let changed = proposal.named().all_changed_since(&files);
-                proposal.find_builds(ledger, &self.earlier, &files, &changed);
-            }
+            proposal.find_stale_steps(ledger, &self.earlier);
 
             let Some(current) = ledger.current() else { continue };
-            proposal.steps_of_other_release.extend(still_skipped(handle, current));
             if let Some(text) = proposal.note_on_presumed_data(&files, current.origin.at) {
                 self.data_notes.push(notice(&tree, text));
             }
@@ -322,7 +312,7 @@ impl Applier<'_> {
             changes_only_limits: false,
             limits: None,
             skips_hooks: false,
-            exact_files: None,
+            exact_files: Vec::new(),
             notices: Vec::new(),
             remarks: Vec::new(),
             data_notes: Vec::new(),
@@ -351,7 +341,7 @@ impl Applier<'_> {
         )?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         self.check_paths(&batch).await?;
-        self.name_skipped_steps(&mut batch).await?;
+        self.name_steps(&mut batch).await?;
         Ok(batch)
     }
 
@@ -457,26 +447,6 @@ impl Applier<'_> {
                 (None, summary) => summary,
             };
 
-            let stored = self.runtime.revisions().stored();
-            let is_rebuilt = !proposal.builds.is_empty() && !batch.terms.keeps_environment;
-            let restored = source.and_then(|number| stored.revision(&tree, number));
-            let continues = if is_rebuilt {
-                restored.map(|it| it.configuration.release().to_owned())
-            } else {
-                None
-            };
-
-            let running_files = earlier.as_ref().map(Snapshot::named).unwrap_or_default();
-            let in_place = proposal.steps_replaced_in_place(&running_files);
-            let mut skipped_steps = proposal.skipped_steps.clone();
-            // Later applies name these steps again, because what they wrote outside the named files
-            // is still there.
-            skipped_steps.retain(|step| {
-                in_place.iter().any(|it| it.path == *step)
-                    || proposal.builds.contains_key(step)
-                    || proposal.steps_of_other_release.contains(step)
-            });
-
             let configuration = Configuration {
                 identity: snapshot.identity(),
                 cause: batch.cause,
@@ -485,9 +455,8 @@ impl Applier<'_> {
                     .map(|it| snapshot.differing_environment(&it))
                     .unwrap_or_default(),
                 summary,
-                skipped_steps,
                 overdue_steps: self.overdue_steps(proposal, &batch.terms.who).await?,
-                continues,
+                continues: None,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));
             snapshots.push(snapshot);

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use super::code_on_disk::Disk;
 use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
-use super::skipped_steps::note_on_skipped_step;
-use super::{Batch, Proposal, Purpose, Refused};
+use super::{Batch, Proposal, Refused};
 use crate::plan::Plan;
-use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Notice;
-use crate::record::format::is_within;
+use crate::runtime::changes::drift::Drift;
 use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Refusal, Revisions, notice};
+use crate::runtime::changes::{Environment, Refusal, Revisions, Terms, notice};
 use crate::runtime::plans::set;
+use crate::tree::named_files::list_paths;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide;
+use crate::util::values::shell_quote;
 
 fn rollback_target<'l>(
     ledger: &'l RevisionLedger,
@@ -25,7 +25,7 @@ fn rollback_target<'l>(
 ) -> Result<&'l Revision, Failure> {
     let target = match to {
         Some(number) => ledger.get(number),
-        None => ledger.rollback_target(),
+        None => ledger.kept_by_refusal().or_else(|| ledger.rollback_target()),
     };
     let why = match (to, target) {
         (_, Some(target)) if target.took_effect() => return Ok(target),
@@ -54,47 +54,23 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     format!("revision {} ({})", revision.number, parts.join(", "))
 }
 
-impl Batch {
-    /// Reads a rollback after a refused apply. It only undoes what the refused release has done
-    /// nevertheless, through its build or through a restart, and only once the files of the
-    /// `current` revision are back. It fails if a link or Git shows that the disk has neither
-    /// of the two releases.
-    fn read_rollback_of_refusal(
-        &mut self,
-        disk: &Disk<'_>,
-        current: &Revision,
-        running: &[Arc<Plan>],
-    ) -> Result<(), Refusal> {
-        let Disk { revisions, tree, .. } = *disk;
-        let runs_other_release = self.earlier.runs_other_release(tree);
-        match self.read_revision(revisions, tree, current, running) {
-            Err(refusal) if runs_other_release => return Err(refusal),
-            Err(refusal) => {
-                self.announcements.extend(disk.check_refused_release(refusal, running)?)
-            }
-            Ok(_) => {
-                let has_other_files =
-                    self.earlier.other_files.keys().any(|path| is_within(path, tree));
-                let is_withdrawn = runs_other_release || has_other_files && self.notices.is_empty();
-                if is_withdrawn || self.proposals.iter().any(Proposal::has_stale_build) {
-                    return Ok(());
-                }
-
-                let steps = self.proposals.iter().flat_map(|it| &it.steps_of_other_release);
-                self.announcements.extend(steps.map(|step| note_on_skipped_step(tree, step)));
-            }
-        }
-
-        let source = source_of(&self.earlier, tree).cloned();
-        self.proposals =
-            proposal::rebind(Vec::from_iter(source), Purpose::Set, &self.earlier, running)?;
-        self.notices.clear();
-        self.restores.clear();
-        self.changes_only_limits = true;
-        self.skips_hooks = true;
-        Ok(())
+/// Returns the `command` of a request with its options, for a hint that adds another one.
+fn with_options(mut command: String, terms: &Terms) -> String {
+    let flags = [
+        (terms.environment == Some(Environment::Stored), " --environment stored"),
+        (terms.environment == Some(Environment::Current), " --environment current"),
+        (terms.accepts_other_files, " --exact=false"),
+        (terms.dry, " --dry-run"),
+        (terms.now, " --now"),
+    ];
+    command.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag));
+    if let Some(message) = &terms.who.text {
+        command += &format!(" -m {}", shell_quote(std::slice::from_ref(message)));
     }
+    command
+}
 
+impl Batch {
     /// Reads revision `to` of a tree, or the last one that has served.
     pub(super) fn read_rollback(
         &mut self,
@@ -105,73 +81,32 @@ impl Batch {
     ) -> Result<(), Refusal> {
         self.cause = Cause::Rollback;
         let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
-        let applied = self.earlier.clone();
-        let disk = Disk { revisions, applied: &applied, tree, ledger: &ledger };
+        let target = rollback_target(&ledger, tree, to)?;
+        let number = target.number;
 
-        if to.is_none()
-            && let Some(current) = ledger.kept_by_refusal()
-        {
-            if let Some(restored) = disk.restored_revision() {
-                return self.read_rollback(revisions, tree, Some(restored.number), running);
-            }
-            self.read_rollback_of_refusal(&disk, current, running)?;
+        let to_option = to.map(|to| format!(" --to {to}")).unwrap_or_default();
+        let command = with_options(format!("woodward rollback {tree}{to_option}"), &self.terms);
+        let snapshot = self.read_revision(revisions, tree, target, &command, running)?;
 
-            let mut text = format!(
-                "the last apply was refused, so {tree} stays at revision {}",
-                current.number
-            );
-            if self.changes_only_limits {
-                text.push_str(", and nothing is changed");
-            }
-            text.push_str(&match ledger.previous() {
+        let is_running = ledger.current().is_some_and(|current| {
+            current.has_served() && current.configuration.identity == snapshot.identity()
+        });
+        let text = if to.is_none() && ledger.kept_by_refusal().is_some() {
+            let further = match ledger.previous() {
                 Some(it) => {
-                    format!("; to go further back, run woodward rollback {tree} --to {}", it.number)
+                    format!("to go further back, run woodward rollback {tree} --to {}", it.number)
                 }
-                None => "; choose another revision with --to".to_owned(),
-            });
-            self.announcements.push(notice(tree, text));
-            return Ok(());
-        }
-
-        let read = rollback_target(&ledger, tree, to)
-            .map_err(Refusal::from)
-            .and_then(|target| Ok((target, self.read_revision(revisions, tree, target, running)?)));
-        // Several revisions have the same code if only the configuration has changed between them.
-        if read.is_err()
-            && to.is_none()
-            && let Some(restored) = disk.restored_revision()
-        {
-            self.notices.clear();
-            return self.read_rollback(revisions, tree, Some(restored.number), running);
-        }
-
-        let (target, snapshot) = match (read, ledger.current()) {
-            // After a pull and a restart, the release before the running one is the revision in
-            // effect.
-            (Err(_), Some(current))
-                if to.is_none()
-                    && current.has_served()
-                    && self.earlier.runs_other_release(tree) =>
-            {
-                self.notices.clear();
-                (current, self.read_revision(revisions, tree, current, running)?)
-            }
-            (read, _) => read?,
-        };
-
-        let current =
-            ledger.current().filter(|it| it.has_served() && !self.earlier.runs_other_release(tree));
-        let text = if current
-            .is_some_and(|current| current.configuration.identity == snapshot.identity())
-        {
-            format!("{tree} already runs revision {}; choose another one with --to", target.number)
+                None => "choose another revision with --to".to_owned(),
+            };
+            format!("the last apply was refused, so {tree} stays at revision {number}; {further}")
+        } else if is_running && !self.earlier.runs_other_release(tree) {
+            format!("{tree} already runs revision {number}; choose another one with --to")
         } else {
             format!("going back to {}", describe(target, &snapshot))
         };
-        self.announcements.push(
-            notice(tree, text)
-                .with_part(Notice { rollback_to: Some(target.number), ..Notice::default() }),
-        );
+
+        let way_back = Notice { rollback_to: Some(number), ..Notice::default() };
+        self.announcements.push(notice(tree, text).with_part(way_back));
         self.announcements.append(&mut self.notices);
         Ok(())
     }
@@ -204,13 +139,15 @@ impl Batch {
                 self.changes_only_limits = true;
             }
             Undo::Revisions(trees) => {
+                let operand = only.map(|tree| format!(" {tree}")).unwrap_or_default();
+                let command = with_options(format!("woodward apply --undo{operand}"), &self.terms);
                 for (tree, number) in trees {
                     let Some(number) = number else {
                         self.removals.push((tree, None));
                         continue;
                     };
                     let revision = stored.revision(&tree, number).ok_or(Refused::NothingBefore)?;
-                    self.read_revision(revisions, &tree, revision, running)?;
+                    self.read_revision(revisions, &tree, revision, &command, running)?;
                 }
             }
         }
@@ -224,11 +161,13 @@ impl Batch {
     }
 
     /// Adds the proposal that restores a revision, and returns the files that it has read.
+    /// `command` is that of the request.
     fn read_revision(
         &mut self,
         revisions: &Revisions,
         tree: &str,
         revision: &Revision,
+        command: &str,
         running: &[Arc<Plan>],
     ) -> Result<Snapshot, Refusal> {
         let number = revision.number;
@@ -240,7 +179,8 @@ impl Batch {
         })?;
 
         let as_stored = snapshot.clone();
-        let source = source_of(&self.earlier, tree);
+        let applied = self.earlier.clone();
+        let source = source_of(&applied, tree);
         let running_vars = source.map_or(&[][..], |source| &source.vars);
         let reread = snapshot.restore_secrets(running_vars).join(", ");
         if !reread.is_empty() {
@@ -251,10 +191,10 @@ impl Batch {
         }
 
         let current = snapshot.with_current_secrets(&self.earlier);
-        if self.terms.keeps_environment {
+        let mut older = older_values(&snapshot, &current);
+        if self.terms.environment == Some(Environment::Current) {
             snapshot = current;
-        } else {
-            self.notices.extend(older_values(&snapshot, &current, number));
+            older.clear();
         }
 
         let limits = match source {
@@ -272,57 +212,91 @@ impl Batch {
             self.notices.push(notice(tree, text));
         }
 
+        let secrets = proposal.plan.secrets.clone();
+        let files =
+            ExactFiles { number, snapshot: as_stored, command: command.to_owned(), secrets };
+        proposal.unrestored = self.compare_files(revisions, files)?.paths;
+        proposal.accepts_disk = proposal.unrestored.is_empty() || !self.terms.is_automatic;
+
         let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
-        let (_, running_files) = self.earlier.named_files(tree).unwrap_or_default();
-        let recorded = as_stored.named();
-        let changed = recorded.changed(&as_stored.source.file, &running_files.left_out());
-        proposal.find_builds(&ledger, &self.earlier, &recorded, &changed);
+        // Going back to the revision in effect changes no value, whatever the disk has.
+        if !older.is_empty() && ledger.current().is_none_or(|it| !it.is_same(revision)) {
+            let needs_choice = self.cause == Cause::Rollback
+                && self.terms.environment.is_none()
+                && !self.terms.is_automatic
+                && !ledger.only_undoes_failed_apply(revision);
+            let names = older.join(", ");
+            if needs_choice {
+                return Err(undecided_environment(tree, number, &names, command).into());
+            }
 
-        if self.terms.is_exact {
-            self.exact_files = Some(ExactFiles {
-                tree: tree.to_owned(),
-                revision: number,
-                file: as_stored.source.file.clone(),
-                recorded,
-                data: running_files.left_out(),
-                secrets: proposal.plan.secrets.clone(),
-            });
+            let text = format!(
+                "this brings back older values of {names}; to keep the current ones, run woodward rollback {tree} --to {number} --environment current"
+            );
+            let part = Notice { older_variables: Some(&names), ..Notice::default() };
+            self.notices.push(notice(tree, text).with_part(part));
         }
 
-        let disk = Disk { revisions, applied: &self.earlier, tree, ledger: &ledger };
-        self.notices.extend(disk.check(
-            &as_stored,
-            number,
-            &proposal,
-            changed,
-            self.terms.keeps_environment,
-        )?);
-
-        if self.terms.is_exact {
-            proposal.make_exact();
-        }
+        proposal.find_stale_steps(&ledger, &applied);
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);
         Ok(snapshot)
     }
+
+    /// Returns how the disk differs from the target, or fails if the request does not allow that.
+    fn compare_files(
+        &mut self,
+        revisions: &Revisions,
+        files: ExactFiles,
+    ) -> Result<Drift, Failure> {
+        let ExactFiles { number, snapshot: target, secrets, .. } = &files;
+        let tree = &target.source.id;
+        let drift = Drift::from_stored(&self.earlier, target);
+
+        // An automatic rollback has no operator to ask, so it always restores a configuration.
+        if !self.terms.accepts_other_files && !self.terms.is_automatic {
+            if !drift.is_empty() {
+                return Err(files.refusal(revisions, &drift));
+            }
+            self.exact_files.push(files);
+            return Ok(drift);
+        }
+        if drift.is_empty() {
+            return Ok(drift);
+        }
+
+        let has_same_configuration =
+            |it: Snapshot| it.files() == target.files() && it.vars() == target.vars();
+        if self.terms.is_automatic
+            && self.earlier.snapshot(tree).is_some_and(has_same_configuration)
+        {
+            return Err(files.nothing_to_restore(&drift));
+        }
+
+        let text = format!(
+            "services start from the files on disk, which differ from revision {number}: {}",
+            list_paths(&drift.paths)
+        );
+        self.notices.push(notice(tree, hide(secrets, &text)));
+        Ok(drift)
+    }
 }
 
-/// Returns a notice that names the variables whose `stored` values are not the `current` ones.
-fn older_values(stored: &Snapshot, current: &Snapshot, number: u64) -> Option<FactLine> {
+/// Returns the names of the variables whose `stored` values are not the `current` ones.
+fn older_values(stored: &Snapshot, current: &Snapshot) -> Vec<String> {
     let mut names = stored.differing_environment(current);
     let flags =
         stored.source.vars.iter().filter(|variable| !current.source.vars.contains(variable));
     names.extend(flags.map(|(name, _)| name.clone()));
-    if names.is_empty() {
-        return None;
-    }
+    names
+}
 
-    let names = names.join(", ");
-    let tree = &stored.source.id;
-    let text = format!(
-        "this brings back older values of {names}; to keep the current ones, run woodward rollback {tree} --to {number} --environment current"
+/// Returns the refusal of a rollback that might bring back a revoked password.
+fn undecided_environment(tree: &str, number: u64, names: &str, command: &str) -> Failure {
+    let message = format!(
+        "cannot roll back {tree}: revision {number} has older values of {names}; nothing was changed"
     );
-    Some(
-        notice(tree, text).with_part(Notice { older_variables: Some(&names), ..Notice::default() }),
-    )
+    Failure::new(Code::Failed, message).hint(format!(
+        "to keep the current values, run {command} --environment current\nhint: to bring back the older values, run {command} --environment stored"
+    ))
 }

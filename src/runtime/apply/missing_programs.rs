@@ -324,7 +324,7 @@ impl Applier<'_> {
         let has_hook =
             |old: &Arc<Plan>| old.tree.id == plan.tree.id && !old.before_apply.is_empty();
         let is_prepared = proposal.steps().any(is_due)
-            || proposal.has_stale_build()
+            || !proposal.stale_steps.is_empty()
             || self.runtime.plan_headers().iter().any(has_hook);
 
         let mut warnings = Vec::new();

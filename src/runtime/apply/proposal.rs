@@ -2,12 +2,11 @@
 //! tree.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Refused;
-use super::compat::KnownBuild;
 use crate::plan::{ChildPath, Plan, diff, sockets};
 use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
@@ -17,7 +16,7 @@ use crate::runtime::recovery::applied::{Applied, Source};
 use crate::runtime::recovery::boot;
 use crate::runtime::saved::Saved;
 use crate::runtime::supervisord::programs::{GroupChange, not_supervisord};
-use crate::tree::named_files::Hashing;
+use crate::tree::named_files::{ChangedPath, Hashing};
 use crate::tree::syntax::head;
 use crate::tree::{self, Files, Options, TreeKeys};
 use crate::util::diagnostic::{Diagnostic, Severity};
@@ -49,15 +48,14 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) already_run: Vec<String>,
     /// One-shots that have run for an earlier change, and that the engine has to run for this one.
     pub(in crate::runtime) not_run: Vec<String>,
-    /// The one-shots with `apply_first` that are known to be builds, by path.
-    pub(super) builds: BTreeMap<String, KnownBuild>,
-    /// Whether it must run none of them.
-    pub(super) is_exact: bool,
+    /// For going back, the named paths that do not have the files of its target.
+    pub(super) unrestored: Vec<ChangedPath>,
+    /// Whether going back has found the files of its target, or an operator has accepted others.
+    pub(super) accepts_disk: bool,
+    /// The one-shots with `apply_first` whose last run has failed or had another input.
+    pub(super) stale_steps: Vec<String>,
     /// The ones that going back skips.
     pub(super) skipped_steps: Vec<String>,
-    /// The ones that have last run for a release that was refused, rolled back or deployed by a
-    /// restart.
-    pub(super) steps_of_other_release: Vec<String>,
     /// The version of the plan before any of them has run.
     pub(super) submitted_version: u64,
     /// The revision that this proposal creates or joins.
@@ -102,10 +100,10 @@ impl Proposal {
             warnings: Vec::new(),
             already_run: Vec::new(),
             not_run: Vec::new(),
-            builds: BTreeMap::new(),
-            is_exact: false,
+            unrestored: Vec::new(),
+            accepts_disk: false,
+            stale_steps: Vec::new(),
             skipped_steps: Vec::new(),
-            steps_of_other_release: Vec::new(),
             revision: None,
             is_joined: false,
             expected: None,
@@ -113,9 +111,9 @@ impl Proposal {
         }
     }
 
-    /// Returns whether the named files on disk have just been found to be those of the plan.
+    /// Returns whether the named files on disk are those that its services are to run.
     pub(in crate::runtime) fn has_checked_files(&self) -> bool {
-        self.is_from_disk || self.purpose == Purpose::Undo
+        self.is_from_disk || self.accepts_disk
     }
 
     /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP
@@ -126,7 +124,7 @@ impl Proposal {
         };
         let (before, after) = (&old.workers, &self.plan.workers);
         !self.has_same_input(applied, old)
-            || self.has_stale_build()
+            || self.is_from_disk && !self.stale_steps.is_empty()
             || before.len() != after.len()
             || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
     }

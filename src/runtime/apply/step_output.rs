@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::compat::{Fingerprints, Written};
 use super::{Applier, Proposal, Refused};
 use crate::plan::WorkerPlan;
 use crate::runtime::Who;
@@ -23,7 +22,7 @@ impl Proposal {
         self.plan.workers.iter().filter(|worker| worker.apply_first)
     }
 
-    pub(super) fn files_of(&self, steps: &[String]) -> Vec<PathBuf> {
+    fn files_of(&self, steps: &[String]) -> Vec<PathBuf> {
         let named =
             self.steps().filter(|step| steps.contains(&step.path)).flat_map(|step| &step.files);
         named.map(|it| it.path.clone()).collect()
@@ -62,11 +61,8 @@ impl Applier<'_> {
         &self,
         proposal: &mut Proposal,
         ran: &[String],
-        before: Fingerprints,
-        has_succeeded: bool,
         who: &Who,
     ) -> Result<(), Refused> {
-        let Some(step) = ran.last().cloned() else { return Ok(()) };
         if !proposal.has_checked_files() || proposal.named().is_empty() {
             return Ok(());
         }
@@ -74,27 +70,21 @@ impl Applier<'_> {
         let is_as_expected =
             proposal.expected.is_some() && self.preview(proposal, who).await.is_ok();
 
-        let after = proposal.possible_outputs(&step).await;
         let is_followed =
             self.runtime.revisions().stored().changes.iter().any(|it| it.phase == Phase::Queued);
         let sources = proposal.files_of(ran);
-        let outputs =
-            proposal.builds.get(&step).map(|build| build.outputs.clone()).unwrap_or_default();
         let mut new = proposal.clone();
         let read = spawn_blocking(move || {
             // If the next deploy has begun, it may have written the files, and the steps must still
             // run for it.
             let is_overtaken =
                 is_followed || sources.iter().any(|root| new.named().has_moved(root));
-            let written = Written::between(&before, after, outputs, is_overtaken);
-
             let has_changed = new.rehash(if is_overtaken { &sources[..] } else { &[] });
-            (new, has_changed, written)
+            (new, has_changed)
         });
-        let (new, has_changed, written) = read.await.map_err(|_| Refused::Closed)?;
+        let (new, has_changed) = read.await.map_err(|_| Refused::Closed)?;
         *proposal = new;
 
-        self.record_run(proposal, step, written, has_succeeded).await;
         if has_changed && let Some(revision) = &mut proposal.revision {
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
             revision.configuration.identity = snapshot.identity();

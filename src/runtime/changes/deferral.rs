@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machine::Phase;
-use super::{Changes, Following, Refusal, Terms, Update};
+use super::{Changes, Environment, Following, Refusal, Terms, Update};
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState, Moment};
@@ -82,13 +82,17 @@ impl Changes {
         let SavedChange {
             rollback, save, rollout, keeps_environment, is_exact, identities, ..
         } = change;
+        let is_rollback = matches!(operation, Operation::Rollback { .. });
+        let environment =
+            if keeps_environment { Environment::Current } else { Environment::Stored };
         let terms = Terms {
             who,
             rollback,
             save,
             rollout,
-            keeps_environment,
-            is_exact,
+            // The request has passed its check, so it has chosen or needs no choice.
+            environment: is_rollback.then_some(environment),
+            accepts_other_files: !is_exact,
             resumes: Some(identities),
             wait_id: Some(id.clone()),
             ..Terms::default()
@@ -183,8 +187,8 @@ impl Changes {
             rollback: terms.rollback,
             save: terms.save.clone(),
             rollout: terms.rollout.clone(),
-            keeps_environment: terms.keeps_environment,
-            is_exact: terms.is_exact,
+            keeps_environment: terms.environment == Some(Environment::Current),
+            is_exact: !terms.accepts_other_files,
             identities: batch.identities(),
         };
 

@@ -7,25 +7,21 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::drift::{Drift, edited_files};
 use super::machine::{Machine, Revision, RevisionLedger, Stage};
 use super::store::Snapshot;
 use super::{Changes, RevisionEntry, Revisions, notice};
 use crate::os::clock;
 use crate::plan::Plan;
-use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::Applied;
 use crate::runtime::recovery::boot::NextStart;
 use crate::safe_path;
 use crate::settings::boot;
 use crate::tree;
-use crate::tree::named_files::ChangedPath;
-use crate::tree::syntax::files::Files;
 use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
-use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::{list_first, shell_quote};
 
 /// How often the disk is examined at most while it has a failed release.
@@ -77,89 +73,12 @@ impl FailedRelease {
 /// Returns a tree file or environment file whose contents on disk are those of `failed`, and do not
 /// run.
 fn edited_file(running: &Snapshot, failed: &Snapshot) -> Option<String> {
-    let file = &running.source.file;
-    let own = running.files();
-    let layers: Vec<String> =
-        Files::default().layers(file).iter().map(|layer| from_path(layer)).collect();
-
-    let is_left = |(path, content): &(&str, &[u8])| {
-        let is_read = own.contains_key(path) || layers.iter().any(|layer| layer == path);
-        is_read
-            && own.get(path) != Some(content)
-            && to_path(path) != set::layer_of(file)
-            && safe_path::read(&to_path(path)).is_ok_and(|bytes| bytes == *content)
-    };
-    failed.files().into_iter().find(is_left).map(|(path, _)| path.to_owned())
-}
-
-/// Returns the first of the `changed` paths that has code of `failed`, with those files only.
-fn named_path(
-    running: &Snapshot,
-    failed: &Snapshot,
-    changed: &[ChangedPath],
-) -> Option<ChangedPath> {
-    let [own, theirs] = [running, failed].map(|it| it.seen.named(&it.source.file));
-
-    // What a rollback would accept as data is not the failed release either.
-    let other_code = own.with_other_code(changed, &[failed.as_later_release(running)]);
-    let is_suspect = |path: &&ChangedPath| {
-        path.has_only_new_files() || other_code.iter().any(|it| it.root == path.root)
-    };
-
-    let is_checked_out =
-        |path: &ChangedPath| own.has_moved(&path.root) && !theirs.has_moved(&path.root);
-
-    changed.iter().filter(is_suspect).find_map(|path| {
-        let files = if path.files.is_empty() { None } else { theirs.files(&path.root) };
-        let Some(files) = files else {
-            // Without the names of the files, the whole path must be that of the failed release.
-            let is_named = theirs.digests().contains_key(from_path(&path.root).as_str());
-            let differs =
-                theirs.changed(&failed.source.file, &[]).iter().any(|it| it.root == path.root);
-            return (is_named && !differs).then(|| path.clone());
-        };
-
-        let mut left = path.clone();
-        left.files.retain(|file| file.now == files.get(&file.name).copied());
-        // Any two builds with hashed file names lack the same files of a third, and a fix has most
-        // files of the release that it fixes.
-        let is_only_missing = left.files.iter().all(|file| file.now.is_none());
-        let is_third_release = own.has_moved(&path.root) && theirs.has_moved(&path.root);
-        if left.files.len() < path.files.len()
-            && (is_only_missing && !is_checked_out(path) || is_third_release)
-        {
-            return None;
-        }
-
-        // New files may be uploads. They count while the commit or the link is another one, or if
-        // the failed release had no other change, as with a new migration.
-        let is_whole_change = || {
-            let before = own.files(&path.root).unwrap_or_default();
-            running.files() == failed.files()
-                && running.vars() == failed.vars()
-                && !theirs.has_moved(&path.root)
-                && before.iter().all(|(name, checksum)| files.get(name) == Some(checksum))
-                && !own.has_other_origin(&theirs)
-        };
-        let is_data = left.has_only_new_files() && !own.has_moved(&path.root) && !is_whole_change();
-        (!left.files.is_empty() && !is_data).then_some(left)
-    })
-}
-
-/// Returns those of the `services` whose last start found the very files that the named path `root`
-/// has now.
-fn started_from<'s>(
-    applied: &Applied,
-    services: &'s [String],
-    changed: &[ChangedPath],
-    root: &Path,
-) -> Vec<&'s str> {
-    let Some(now) = changed.iter().find(|it| it.root == root).map(ChangedPath::fingerprint) else {
-        return Vec::new();
-    };
-    let has_them =
-        |path: &&String| applied.other_files.get(*path).is_some_and(|it| it.changes.contains(&now));
-    services.iter().filter(has_them).map(String::as_str).collect()
+    let theirs = failed.files();
+    let mut edited = edited_files(running).into_iter();
+    let left = edited.find(|(path, on_disk)| {
+        on_disk.is_some() && on_disk.as_deref() == theirs.get(path.as_str()).copied()
+    });
+    left.map(|(path, _)| path)
 }
 
 /// Fails if a service would not start because a path is refused.
@@ -183,11 +102,10 @@ impl Revisions {
         let live = ledger.last_live()?;
         let snapshot = self.store().read_snapshot(tree, &live.configuration.identity).ok()?;
         let file = &snapshot.source.file;
-        let recorded = snapshot.seen.named(file);
-        let changed = recorded.changed(file, &[]);
+        let drift = Drift::from_stored(&self.applied(), &snapshot);
 
-        let restore = recorded.command_to_restore(&changed);
-        let is_on_disk = restore.is_some() || changed.iter().any(|it| !it.has_only_new_files());
+        let restore = drift.command_to_restore();
+        let is_on_disk = restore.is_some() || drift.paths.iter().any(|it| !it.has_only_new_files());
         let cause = format!(
             "revision {number} of {tree} is a release that had failed, and was started from disk"
         );
@@ -216,11 +134,10 @@ impl Revisions {
             return None;
         }
 
-        let recorded = running.seen.named(file);
-        let changed = recorded.changed(file, &[]);
+        let drift = Drift::from_running(&applied, tree);
         // The revision in effect may have failed too.
         let has_worked = ledger.current().is_some_and(Revision::has_served);
-        let restore = || if has_worked { recorded.command_to_restore(&changed) } else { None };
+        let restore = || if has_worked { drift.command_to_restore() } else { None };
 
         abandoned.into_iter().find_map(|revision| {
             let identity = &revision.configuration.identity;
@@ -236,10 +153,13 @@ impl Revisions {
             }
 
             let failed = self.store().read_snapshot(tree, identity).ok()?;
-            let named = named_path(&running, &failed, &changed);
-            let started =
-                named.as_ref().map(|it| started_from(&applied, services, &changed, &it.root));
-            let effect = match started.unwrap_or_default().as_slice() {
+            let named = drift.replaced_by(&failed);
+            let has_loaded_it = |service: &&str| {
+                named.as_ref().is_some_and(|it| drift.was_loaded_by(&applied, service, &it.root))
+            };
+            let started: Vec<&str> =
+                services.iter().map(String::as_str).filter(has_loaded_it).collect();
+            let effect = match started.as_slice() {
                 [] => "the next start, such as at a boot, would run it".to_owned(),
                 [only] => format!("{only} has already been started from it"),
                 several => {

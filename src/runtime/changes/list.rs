@@ -225,9 +225,10 @@ impl Revisions {
                 {
                     entry.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
-                entry.notices = self.next_start(tree, revision.stage, true).await;
-                entry.notices.extend(note_on_overdue_steps(runtime, revision));
+                // The note on a failed release already says what the next start would read.
                 let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
+                entry.notices = self.next_start(tree, revision.stage, failed.is_none()).await;
+                entry.notices.extend(note_on_overdue_steps(runtime, revision));
                 match failed {
                     Some(text) => entry.notices.push(text),
                     None => entry.notices.extend(runtime.new_code(tree).await),

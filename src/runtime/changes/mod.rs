@@ -14,12 +14,12 @@
 
 pub(crate) mod changed_code;
 mod deferral;
+pub(in crate::runtime) mod drift;
 mod failed_release;
 mod first_start;
 mod following;
 mod list;
 pub(crate) mod machine;
-mod modified_code;
 pub(in crate::runtime) mod moved_images;
 mod new_code;
 mod next_start;
@@ -38,7 +38,9 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
-use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first};
+use super::apply::{
+    Applier, Batch, Operation, Refused, Reload, apply_first, note_on_overdue_steps,
+};
 use super::{Handle, Who};
 use crate::os::{Os, clock};
 use crate::record::events::fact::FactLine;
@@ -65,6 +67,13 @@ use watch::Watch;
 /// watched it.
 const GRACE_AFTER_RESTART: u64 = 3000;
 
+/// Which values of environment files and secret variables a rollback uses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Environment {
+    Stored,
+    Current,
+}
+
 /// The options of a request.
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
@@ -82,10 +91,10 @@ pub(crate) struct Terms {
     /// How the request changes the saved variables, whenever it does so. `None` removes a
     /// variable.
     pub saving: Vec<(String, Option<String>)>,
-    /// Whether a rollback keeps the current environment files and secret variables.
-    pub keeps_environment: bool,
-    /// Whether a rollback demands the very files of its target, and runs no `apply_first` step.
-    pub is_exact: bool,
+    /// The values that a rollback uses, if the client has chosen.
+    pub environment: Option<Environment>,
+    /// Whether a rollback or an undo may start other named files than those of its target.
+    pub accepts_other_files: bool,
     /// The ID of the rollout to store with the revisions.
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
@@ -732,8 +741,14 @@ impl Changes {
             let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
         }
 
-        // An apply has just read the files on disk.
-        let compares_files = revision.configuration.cause != Cause::Apply;
+        // An apply has just read the files on disk, and a failed release has been reported.
+        let compares_files = revision.configuration.cause != Cause::Apply
+            && !self.revisions.failed_releases.locked().contains_key(&outcome.tree);
+        if revision.configuration.cause != Cause::Apply
+            && let Some(text) = note_on_overdue_steps(&self.runtime, revision)
+        {
+            let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
+        }
         for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
             let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
         }

@@ -7,20 +7,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Revisions;
+use super::drift::edited_files;
 use super::machine::Stage;
 use super::store::Snapshot;
-use crate::import::supervisord::direct::Programs;
-use crate::runtime::plans::set;
 use crate::runtime::recovery::applied::Applied;
 use crate::runtime::recovery::boot::NextStart;
-use crate::safe_path;
 use crate::settings::boot;
-use crate::tree::syntax::files::Files;
 use crate::tree::{self, Options};
 use crate::util::input::hang;
 use crate::util::secrets::{HIDDEN, hide_value};
 use crate::util::sort::CollectMap;
-use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::shell_quote;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
@@ -75,24 +71,7 @@ fn differing_variables(
 }
 
 fn differing_files(running: &Snapshot) -> Option<String> {
-    let file = &running.source.file;
-    let files = running.files();
-    let is_edited = |path: &str, content: &[u8]| {
-        // The snapshot of a `supervisord.conf` has the converted text, which is never that of the
-        // file.
-        Programs::from_text(content).is_none()
-            && safe_path::read(&to_path(path)).ok().as_deref() != Some(content)
-    };
-    let edited = files
-        .iter()
-        .find(|(path, content)| is_edited(path, content))
-        .map(|(path, _)| (*path).to_owned());
-    let added = || {
-        let layers =
-            Files::default().layers(file).into_iter().filter(|layer| *layer != set::layer_of(file));
-        layers.map(|layer| from_path(&layer)).find(|layer| !files.contains_key(layer.as_str()))
-    };
-    let path = edited.or_else(added)?;
+    let (path, _) = edited_files(running).into_iter().next()?;
     Some(format!(
         "the next start, such as after a reboot, will read {path}, which differs from what runs; woodward apply --dry-run shows how"
     ))

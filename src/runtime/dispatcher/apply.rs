@@ -86,10 +86,16 @@ impl Dispatcher {
         // A new key makes the engine retry what the last apply has parked, since the fix may be
         // outside the tree file.
         let corrected = self.corrected_services(&plan);
+        // An apply runs a step again whose last run has failed, even if that was at the start.
+        let is_failed_step = |worker: &WorkerRef| {
+            purpose == Purpose::Files && worker.apply_first && self.is_parked(&worker.path)
+        };
         let is_retried = |worker: &WorkerRef| {
             !skips_trials
                 && purpose != Purpose::Set
-                && (self.has_failed_trial(&worker.path) || corrected.contains(&*worker.path))
+                && (self.has_failed_trial(&worker.path)
+                    || corrected.contains(&*worker.path)
+                    || is_failed_step(worker))
         };
         let renewal = self.table.assign_keys(running, |worker| {
             self.waits_for_old_probe(worker)

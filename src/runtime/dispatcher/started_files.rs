@@ -5,7 +5,6 @@
 //! thread while the service starts, and a difference is stored with the applied configuration.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -15,10 +14,10 @@ use super::Dispatcher;
 use crate::plan::ChildPath;
 use crate::plan::diff::{Change, Effect};
 use crate::runtime::apply::{Changed, Forecast, What};
+use crate::runtime::changes::drift::Drift;
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::runtime::plans::running_plan::WorkerRef;
 use crate::runtime::recovery::applied::{Applied, OtherFiles};
-use crate::tree::named_files::ChangedPath;
 use crate::util::task::{spawn, spawn_blocking};
 
 /// The starts that wait for the next comparison. One comparison runs at a time, and covers many
@@ -37,41 +36,18 @@ struct Start {
     worker: WorkerRef,
 }
 
-/// A named path whose files are not those of the revision.
-struct Difference {
-    root: PathBuf,
-    fingerprint: u64,
-    has_moved: bool,
-}
-
 /// Returns the path of each start, and what differs from its revision. It blocks on the file
 /// system.
 fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
-    let mut by_tree: BTreeMap<String, Vec<Difference>> = BTreeMap::new();
+    let mut by_tree: BTreeMap<String, Drift> = BTreeMap::new();
     let mut results = Vec::new();
 
     for Start { path, generation, worker } in starts {
         let tree = ChildPath::new(&path).tree();
-        let changed = by_tree.entry(tree.to_owned()).or_insert_with(|| {
-            let (file, recorded) = applied.named_files(tree).unwrap_or_default();
-            let describe = |it: ChangedPath| Difference {
-                fingerprint: it.fingerprint(),
-                has_moved: recorded.is_other_checkout(&it),
-                root: it.root,
-            };
-            recorded.changed(&file, &[]).into_iter().map(describe).collect()
-        });
-
-        let own: Vec<&Difference> = changed
-            .iter()
-            .filter(|it| worker.files.iter().any(|named| named.path == it.root))
-            .collect();
-        let other = own.first().map(|first| OtherFiles {
-            generation: generation.0,
-            at: first.root.display().to_string(),
-            changes: own.iter().map(|it| it.fingerprint).collect(),
-            is_other_release: own.iter().any(|it| it.has_moved),
-        });
+        let drift =
+            by_tree.entry(tree.to_owned()).or_insert_with(|| Drift::from_running(applied, tree));
+        let other =
+            drift.at_start(generation.0, &|root| worker.files.iter().any(|it| it.path == root));
         results.push((path, other));
     }
     results

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::{ChildPath, Plan};
 use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::tree::named_files::Recorded;
+use crate::tree::named_files::{ChangedPath, Recorded};
 use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
 use crate::util::secrets::{HIDDEN, hide, hide_key};
 use crate::util::sort::{CollectMap, StableSort};
@@ -76,9 +76,14 @@ pub(in crate::runtime) fn name_changed_files(
     plan: &Plan,
     old: &Recorded,
     new: &Recorded,
+    unrestored: &[ChangedPath],
 ) {
     let first_change = |root: &Path| {
-        let file = new.changed_since(old, root)?.files.into_iter().next()?;
+        // Going back leaves these files as they are, so an upload must not be listed as removed.
+        let left = unrestored.iter().filter(|it| it.root == root).flat_map(|it| &it.files);
+        let left: std::collections::HashSet<&PathBuf> = left.map(|it| &it.name).collect();
+        let file =
+            new.changed_since(old, root)?.files.into_iter().find(|it| !left.contains(&it.name))?;
         let path: PathBuf = root.join(&file.name).components().collect();
         let [from, to] = [file.before, file.now].map(|checksum| checksum.map(|it| it.to_string()));
         Some(ChangedValue {

@@ -1,6 +1,6 @@
 //! Computes the digest of a named path. A file is read again only if its attributes have changed.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io::{self, Read};
@@ -132,21 +132,6 @@ pub(super) fn checksums_of(root: &Path, names: Vec<PathBuf>) -> io::Result<Check
             .into_iter()
             .filter_map(|name| checksum(&name).ok().map(|sum| (name, sum)))
             .collect_map())
-    })
-}
-
-/// Returns a value for each file at `root` that changes whenever the file is written.
-pub(super) fn fingerprints(root: &Path, left_out: Arc<LeftOut>) -> io::Result<HashSet<u64>> {
-    hang::while_advancing(root, move |root, steps| {
-        let mut all = HashSet::new();
-        walk(root, &left_out, &mut |_, found| {
-            steps.fetch_add(1, Ordering::Relaxed);
-            if let Found::File(_, about) = found {
-                all.insert(fingerprint(about));
-            }
-            Ok(())
-        })?;
-        Ok(all)
     })
 }
 

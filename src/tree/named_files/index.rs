@@ -14,6 +14,8 @@ use crate::util::values::fnv1a;
 const SEPARATOR: &str = "//";
 /// A message names at most this many files.
 const MAX_NAMED: usize = 5;
+/// A refused rollback lists at most this many files.
+const MAX_LISTED: usize = 100;
 
 /// Stands for the contents of one file, and for whether it is executable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,29 +127,22 @@ impl ChangedPath {
         fnv1a(from_path(&self.root).bytes().chain(self.files.iter().flat_map(describe)))
     }
 
-    /// Returns the revision's own files that differ or are missing.
-    pub(crate) fn lost(&self) -> impl Iterator<Item = &ChangedFile> {
-        self.files.iter().filter(|file| file.before.is_some())
-    }
-
     /// Returns whether the revision's own files are all there, so that the path only has additional
     /// ones.
     pub(crate) fn has_only_new_files(&self) -> bool {
         !self.files.is_empty() && self.files.iter().all(|file| file.before.is_none())
     }
 
-    /// Returns a line for each file, with its whole path.
-    pub(crate) fn lines(&self) -> Vec<String> {
-        if self.files.is_empty() {
+    /// Returns a line with the whole path of each file that is new, or of each other file.
+    fn lines(&self, are_new: bool) -> Vec<String> {
+        if self.files.is_empty() && !are_new {
             return vec![format!("{} differs, or cannot be read", self.root.display())];
         }
         // The name is empty if the named path is itself the file.
         let whole =
             |file: &ChangedFile| self.root.join(&file.name).components().collect::<PathBuf>();
-        self.files
-            .iter()
-            .map(|file| ChangedFile { name: whole(file), ..file.clone() }.to_string())
-            .collect()
+        let files = self.files.iter().filter(|file| file.before.is_none() == are_new);
+        files.map(|file| ChangedFile { name: whole(file), ..file.clone() }.to_string()).collect()
     }
 
     /// Returns the first few files in parentheses, after a space. It is empty if there are none to
@@ -168,6 +163,28 @@ impl ChangedPath {
         }
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
     }
+}
+
+/// Returns the paths in one line, each with its first few files.
+pub(crate) fn list_paths(paths: &[ChangedPath]) -> String {
+    paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the error of a rollback to revision `number`, after a line for each file that differs.
+/// New files come last, so that many uploads cannot hide the code.
+pub(crate) fn describe_refused_rollback(tree: &str, number: u64, paths: &[ChangedPath]) -> String {
+    let of_kind = |are_new| paths.iter().flat_map(move |path| path.lines(are_new));
+    let mut lines: Vec<String> = of_kind(false).chain(of_kind(true)).collect();
+    let others = lines.len().saturating_sub(MAX_LISTED);
+    if others > 0 {
+        lines.truncate(MAX_LISTED);
+        lines.push(format!("and {others} more"));
+    }
+
+    lines.push(format!(
+        "cannot roll back {tree}: the named files are not those of revision {number}; nothing was changed"
+    ));
+    lines.join("\n")
 }
 
 impl Display for ChangedPath {

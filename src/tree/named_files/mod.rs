@@ -7,12 +7,11 @@
 //! Only a reader that asks for it computes digests ([`Hashing`]), and the daemon does so on another
 //! thread.
 //!
-//! `evidence.rs` decides whether the files on disk allow a rollback, and `control/hosts/copy` takes
-//! the files to other hosts.
+//! `runtime/changes/drift.rs` compares the disk with a revision, and `control/hosts/copy` takes the
+//! files to other hosts.
 
 mod digest;
-mod evidence;
-pub(crate) mod git;
+mod git;
 mod index;
 mod origin;
 mod presumed_data;
@@ -20,7 +19,7 @@ mod presumed_data;
 mod tests;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -43,10 +42,9 @@ pub(crate) use digest::Digest;
 use digest::Hasher;
 #[cfg(feature = "full")]
 pub(crate) use digest::hash_contents;
-pub(crate) use evidence::LaterRelease;
 #[cfg(feature = "full")]
 pub(crate) use index::Checksum;
-pub(crate) use index::{ChangedPath, Checksums};
+pub(crate) use index::{ChangedPath, Checksums, describe_refused_rollback, list_paths};
 use index::{Index, IndexWriter};
 use origin::Origin;
 pub(crate) use walk::{Found, LeftOut, walk};
@@ -237,9 +235,11 @@ impl Recorded {
         digest.is_some_and(|digest| digest != Digest::EMPTY.0)
     }
 
-    /// Returns whether a changed path has recorded files, and they are all still there.
-    pub(crate) fn is_intact(&self, path: &ChangedPath) -> bool {
-        path.has_only_new_files() && self.has_files(&path.root)
+    /// Returns whether the links above `root` still have their recorded targets, if it is a named
+    /// path. It blocks on the file system.
+    pub(crate) fn has_same_links(&self, root: &Path) -> Option<bool> {
+        let state = self.paths.get(&from_path(root))?;
+        Some(!state.origin.has_other_links(&Origin::of(root)))
     }
 
     /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the
@@ -262,14 +262,6 @@ impl Recorded {
         })
     }
 
-    /// Returns whether the `other` record has different files in the very same directory.
-    pub(crate) fn differs_in_place(&self, other: &Recorded, root: &Path) -> bool {
-        let [own, other] = [self, other].map(|it| it.paths.get(&from_path(root)));
-        own.zip(other).is_some_and(|(own, other)| {
-            own.digest != other.digest && !own.origin.has_other_links(&other.origin)
-        })
-    }
-
     /// Reads the paths again, except those in `kept`. It blocks on the file system.
     pub(crate) fn refresh(&mut self, tree: &Path, kept: &[PathBuf]) {
         let left_out = Arc::new(LeftOut::new(self.left_out()));
@@ -287,28 +279,13 @@ impl Recorded {
         hasher.finish();
     }
 
-    /// Returns the fingerprints of the files of each readable path that `is_wanted`. It blocks on
-    /// the file system.
-    pub(crate) fn fingerprints(
-        &self,
-        is_wanted: &dyn Fn(&Path) -> bool,
-    ) -> BTreeMap<PathBuf, HashSet<u64>> {
-        let left_out = Arc::new(LeftOut::new(self.left_out()));
-        let roots = self.paths.keys().map(|path| to_path(path)).filter(|root| is_wanted(root));
-        roots
-            .filter_map(|root| {
-                digest::fingerprints(&root, left_out.clone()).ok().map(|all| (root, all))
-            })
-            .collect_map()
-    }
-
     /// Returns a shell command that brings back the links and the commits of these paths, if any
     /// have changed. It blocks on the file system.
-    pub(crate) fn command_to_restore(&self, paths: &[ChangedPath]) -> Option<String> {
+    pub(crate) fn command_to_restore(&self, tree: &Path, paths: &[ChangedPath]) -> Option<String> {
         let mut commands = Vec::new();
         for ChangedPath { root, .. } in paths {
             if let Some(state) = self.paths.get(&from_path(root))
-                && let Some(command) = state.origin.command_to_restore(root)
+                && let Some(command) = state.origin.command_to_restore(tree, root)
                 && !commands.contains(&command)
             {
                 commands.push(command);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::git::{self, Checkout};
+use super::git::Checkout;
 use crate::plan::files::normalize;
 use crate::util::input::hang;
 use crate::util::sort::CollectMap;
@@ -65,15 +65,15 @@ impl Origin {
     }
 
     /// Compares the commits, if both are known and belong to the same checkout.
-    pub(super) fn has_same_commit(&self, other: &Origin) -> Option<bool> {
+    fn has_same_commit(&self, other: &Origin) -> Option<bool> {
         let (directory, commit) = self.checkout.as_ref()?;
         let (other_directory, other_commit) = other.checkout.as_ref()?;
         (directory == other_directory).then_some(commit == other_commit)
     }
 
     /// Returns the command that gives `path` this origin again, if a link or the commit has
-    /// changed.
-    pub(super) fn command_to_restore(&self, path: &Path) -> Option<String> {
+    /// changed. `tree` is the tree file.
+    pub(super) fn command_to_restore(&self, tree: &Path, path: &Path) -> Option<String> {
         let now = Origin::of(path);
         let quoted = |words: &[&str]| {
             shell_quote(&Vec::from_iter(words.iter().map(|word| (*word).to_owned())))
@@ -87,11 +87,14 @@ impl Origin {
             return exists.then(|| quoted(&["ln", "-sfn", target, link]));
         }
 
-        if self.has_same_commit(&now)? || !git::is_tracked(path)? {
+        // A checkout above the whole project, such as one of a home directory, may not track these
+        // files, and must not be reset.
+        let (directory, commit) = self.checkout.as_ref()?;
+        let is_above_project = tree.ancestors().skip(2).any(|above| above == to_path(directory));
+        if self.has_same_commit(&now)? || is_above_project {
             return None;
         }
         // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.
-        let (directory, commit) = self.checkout.as_ref()?;
         let mut command = quoted(&["git", "-C", directory, "reset", "--keep", commit]);
         if hang::stat(&to_path(directory).join(".gitmodules")).is_ok() {
             command += " && ";

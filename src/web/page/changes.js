@@ -106,15 +106,22 @@ async function dryRun(name, query) {
  * @param {() => unknown} onDone
  */
 async function confirmChange(name, title, target, onDone) {
-  const keep = el("input", { type: "checkbox", onchange: refresh });
-  const query = () => ({ ...target, environment: keep.checked ? "current" : undefined });
-  let shown = await dryRun(name, query());
-  if (shown.problem) return inform(title, problemText(shown.problem));
+  const other = el("input", { type: "checkbox", onchange: refresh });
+  const environment = el("select", { onchange: refresh },
+    [["", "Choose …"], ["current", "Keep the current values"], ["stored", "Bring back the older values"]].map(([value, text]) => el("option", { value }, text)));
+  const isRollback = name === "rollback";
+  const query = () => (isRollback ? { ...target, environment: environment.value, exact: !other.checked } : target);
+
+  // A rollback that is refused only until the operator decides gets its dialog, with these choices.
+  const permissive = await dryRun(name, isRollback ? { ...target, environment: "stored", exact: false } : target);
+  if (permissive.problem) return inform(title, problemText(permissive.problem));
+  const older = permissive.notices.map((notice) => notice.fields?.older_variables).find(Boolean);
+  const hasOtherFiles = isRollback && (await dryRun(name, { ...query(), environment: "stored" })).problem;
+  let shown = isRollback ? await dryRun(name, query()) : permissive;
 
   const render = () => (shown.problem ? [problemText(shown.problem)]
     : [...shown.notices.map(({ text }) => el("p", { class: "muted" }, localTimes(text))), ...renderForecasts(shown.forecasts)]);
   const preview = el("div", {}, render());
-  const older = shown.notices.map((notice) => notice.fields?.older_variables).find(Boolean);
 
   /** Shows the current preview, and returns whether it differs from the last one. */
   async function refresh() {
@@ -138,8 +145,11 @@ async function confirmChange(name, title, target, onDone) {
     return problem;
   }
 
-  const option = typeof older === "string" && el("label", { class: "inline" }, keep, `Keep the current values of ${older}`);
-  confirm({ title, button: name === "apply" ? "Apply" : "Roll back", details: [preview, option], run });
+  const choices = [
+    hasOtherFiles && el("label", { class: "inline" }, other, "Start the files that are on disk"),
+    typeof older === "string" && el("label", {}, `Values of ${older}`, environment),
+  ];
+  confirm({ title, button: isRollback ? "Roll back" : "Apply", details: [preview, ...choices], run });
 }
 
 /**

@@ -445,6 +445,19 @@ const scenarios = {
     await page.locator("main ins", { hasText: "1002" }).waitFor();
   },
 
+  /** Rolls back although a named file and a password differ from the revision. */
+  async rollback(page) {
+    await page.getByRole("link", { name: /Changes/ }).click();
+    await button(page, "Roll back t to revision 1 …").click();
+    await dialog(page).getByText("upload is new").waitFor();
+    await dialog(page).getByLabel("Start the files that are on disk").check();
+    await dialog(page).getByText("revision 1 has older values of PASSWORD").waitFor();
+    await dialog(page).getByLabel("Values of PASSWORD").selectOption("current");
+    await dialog(page).getByText("going back to revision 1").waitFor();
+    await assertAccessible(page);
+    await confirmDialog(page);
+  },
+
   /** Checks what the dialogs report about a stopped service, and the error for a daemon without incidents. */
   async stopped(page, file) {
     woodward("stop", "t/b");

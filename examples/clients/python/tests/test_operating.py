@@ -130,7 +130,7 @@ def test_revisions_can_be_listed_and_rolled_back(woodward_tree: TreeFactory, con
     assert (second.in_effect, second.message) == (True, "longer")
     assert "exec sleep 2000" in [change["to"] for change in second.difference]
 
-    client.rollback(dry_run=True)
+    client.rollback(dry_run=True, exact=False, environment="current")
     client.rollback("shop")
     assert [(it.number, it.rollback_to) for it in client.revisions() if it.in_effect] == [(3, 1)]
 

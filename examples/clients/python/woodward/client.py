@@ -142,13 +142,19 @@ class Client:
         reason: str | None = None,
         *,
         to: int | None = None,
+        exact: bool = True,
+        environment: str | None = None,
         dry_run: bool = False,
         wait: bool = True,
         now: bool = False,
         timeout: Time | None = None,
     ) -> list[Forecast]:
-        """Goes back to the last good revision of a tree, or to revision `to`. The other options are those of `apply`."""
-        return run(self._core.within(timeout).rollback(tree, to, _terms(reason, dry_run, wait, now)))
+        """Goes back to the last good revision of a tree, or to revision `to`.
+
+        It fails if the named files on disk are not those of the revision, unless `exact` is false. If the revision has older values in its
+        environment files or secret variables, `environment` must be "current" or "stored". The other options are those of `apply`.
+        """
+        return run(self._core.within(timeout).rollback(tree, to, exact, environment, _terms(reason, dry_run, wait, now)))
 
     def problems(self) -> list[Problem]:
         """Returns the open problems, worst first."""
@@ -296,13 +302,19 @@ class AsyncClient:
         reason: str | None = None,
         *,
         to: int | None = None,
+        exact: bool = True,
+        environment: str | None = None,
         dry_run: bool = False,
         wait: bool = True,
         now: bool = False,
         timeout: Time | None = None,
     ) -> list[Forecast]:
-        """Goes back to the last good revision of a tree, or to revision `to`. The other options are those of `apply`."""
-        return await self._core.within(timeout).rollback(tree, to, _terms(reason, dry_run, wait, now))
+        """Goes back to the last good revision of a tree, or to revision `to`.
+
+        It fails if the named files on disk are not those of the revision, unless `exact` is false. If the revision has older values in its
+        environment files or secret variables, `environment` must be "current" or "stored". The other options are those of `apply`.
+        """
+        return await self._core.within(timeout).rollback(tree, to, exact, environment, _terms(reason, dry_run, wait, now))
 
     async def problems(self) -> list[Problem]:
         """Returns the open problems, worst first."""
@@ -650,8 +662,9 @@ class _Core:
 
         return [forecast for socket in sockets for forecast in await core._reconfigure(socket, "/v1/apply", query)]
 
-    async def rollback(self, tree: str | None, to: int | None, terms: Mapping[str, Value]) -> list[Forecast]:
-        return await self._reconfigure(await self._socket_of(tree), "/v1/rollback", {**terms, "tree": tree, "to": to})
+    async def rollback(self, tree: str | None, to: int | None, exact: bool, environment: str | None, terms: Mapping[str, Value]) -> list[Forecast]:
+        query: dict[str, Value] = {**terms, "tree": tree, "to": to, "exact": exact, "environment": environment}
+        return await self._reconfigure(await self._socket_of(tree), "/v1/rollback", query)
 
     async def _reconfigure(self, socket: str, address: str, query: Mapping[str, Value]) -> list[Forecast]:
         answer = await _http.ask(self._connect, socket, "POST", address, query, None)

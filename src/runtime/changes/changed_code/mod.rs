@@ -92,7 +92,7 @@ impl Handle {
             // Changed named files need an apply, and a restart would load them without their
             // migration.
             if !withdrawn.is_empty()
-                && self.revisions().changed_files(plan.id()).await.is_none_or(|it| it.is_empty())
+                && self.revisions().drift(plan.id()).await.is_none_or(|it| it.is_empty())
             {
                 all.extend(withdrawn.into_iter().map(|(at, paths)| {
                     let change = format!("the files of this revision have been restored at {at}");

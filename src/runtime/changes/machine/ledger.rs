@@ -80,16 +80,11 @@ pub(crate) struct Configuration {
     /// reboot, so they cannot be compared later.
     #[serde(default)]
     pub changed_variables: Vec<String>,
-    /// The `apply_first` steps that going back has skipped, although their files were replaced in
-    /// place.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skipped_steps: Vec<String>,
-    /// The steps that it or an earlier revision has skipped, and that may be migrations. The next
-    /// start runs them.
+    /// The `apply_first` steps that it or an earlier revision has skipped. The next start runs them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overdue_steps: Vec<String>,
     /// The earlier identity of the same release. Data among the named files gives each cold start
-    /// an identity of its own, and a build does that for a rollback.
+    /// an identity of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<String>,
 }
@@ -107,7 +102,6 @@ impl Configuration {
             source: None,
             summary,
             changed_variables: Vec::new(),
-            skipped_steps: Vec::new(),
             overdue_steps: Vec::new(),
             continues: None,
         }
@@ -166,12 +160,15 @@ pub(crate) struct Build {
     /// A digest of its command and its files. It is `None` after a failure, which may leave half
     /// an output.
     pub input: Option<u64>,
-    /// The named paths that it rewrites, without symbolic links. A migration has none.
-    pub outputs: Vec<String>,
-    /// The named paths in which any file was written meanwhile, by an incremental build or by a
-    /// service.
-    #[serde(default)]
-    pub touched: Vec<String>,
+    /// Release 0.10 cannot read a ledger without this list, and an upgrade may go back to it.
+    #[serde(skip_deserializing)]
+    outputs: [(); 0],
+}
+
+impl Build {
+    pub(crate) fn new(input: Option<u64>) -> Build {
+        Build { input, outputs: [] }
+    }
 }
 
 /// The revisions of a tree, oldest first.
@@ -185,7 +182,8 @@ pub(crate) struct RevisionLedger {
     /// store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_last_apply_refused: Option<bool>,
-    /// The last run of each `apply_first` step, by its path.
+    /// The last run of each `apply_first` step by its path, if that run was for an apply that has
+    /// not taken effect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Build>,
 }
@@ -280,6 +278,20 @@ impl RevisionLedger {
             .is_last_apply_refused
             .unwrap_or_else(|| self.revisions.last().is_some_and(is_refused_apply));
         self.current().filter(|current| is_refused && current.has_served())
+    }
+
+    /// Returns whether going back to `target` takes back nothing but the last apply, and that apply
+    /// has not succeeded. Repeated attempts count as one apply.
+    pub(crate) fn only_undoes_failed_apply(&self, target: &Revision) -> bool {
+        let Some(current) = self.current() else { return false };
+        let has_failed = |it: &Revision| {
+            it.configuration.cause == Cause::Apply
+                && !matches!(it.stage, Stage::Live | Stage::Replaced)
+                && !it.has_recovered
+        };
+        let mut earlier = self.before(current.number);
+        let replaced = earlier.find(|it| !it.is_same(current) || !has_failed(it));
+        has_failed(current) && replaced.is_some_and(|it| it.is_same(target))
     }
 
     /// Returns the revision that `woodward rollback` restores. After a successful rollback it is

@@ -176,6 +176,8 @@ pub(crate) enum ChangeInput {
         step: String,
         build: Build,
     },
+    /// An apply or a way back has taken effect, and has run or skipped every step of this tree.
+    StepsSettled(String),
     /// An apply of this tree was refused before it had a revision.
     ApplyRefused(String),
     Prepared {
@@ -331,6 +333,11 @@ impl Machine {
             ChangeInput::Built { tree, step, build } => {
                 if let Some(ledger) = self.ledgers.get_mut(&tree) {
                     ledger.builds.insert(step, build);
+                }
+            }
+            ChangeInput::StepsSettled(tree) => {
+                if let Some(ledger) = self.ledgers.get_mut(&tree) {
+                    ledger.builds.clear();
                 }
             }
             ChangeInput::ApplyRefused(tree) => self.note_refused_apply(&tree),
@@ -807,6 +814,11 @@ impl Machine {
 
         for (tree, configuration) in trees {
             let ledger = self.ledgers.entry(tree.clone()).or_default();
+            // A cold start runs every step. Otherwise only the runs of a refused apply matter, and
+            // release 0.10 has kept the others too.
+            if is_cold || ledger.is_last_apply_refused != Some(true) {
+                ledger.builds.clear();
+            }
             let current =
                 ledger.current().filter(|now| now.configuration.identity == configuration.identity);
             if current.is_none_or(|current| is_cold && current.stage != Stage::Live) {

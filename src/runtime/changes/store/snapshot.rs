@@ -10,7 +10,7 @@ use crate::record::format::leaf;
 use crate::runtime::plans::set;
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree;
-use crate::tree::named_files::{LaterRelease, Recorded};
+use crate::tree::named_files::Recorded;
 use crate::tree::service::environment_file;
 use crate::tree::syntax::files::{Files, Seen};
 use crate::util::diagnostic::source::is_toml;
@@ -266,11 +266,6 @@ impl Snapshot {
             copy.identity()
         });
         own == theirs && !self.named().has_other_origin(&other.named())
-    }
-
-    pub(in crate::runtime) fn as_later_release(&self, earlier: &Snapshot) -> LaterRelease {
-        let changes_only_files = self.files() == earlier.files() && self.vars() == earlier.vars();
-        LaterRelease { recorded: self.named(), changes_only_files }
     }
 
     /// Fills in what was withheld, from the disk and from the `running` variables. Returns the
