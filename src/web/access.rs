@@ -4,11 +4,12 @@
 //! |---|---|
 //! | The `Host` header is not a name of this host. | DNS rebinding |
 //! | The `Origin` is not this console, or another site fetches. | cross-site requests |
-//! | A change has the cookie but not the page's token. | the same, if a browser sends no `Origin` |
+//! | A request has the cookie but not the page's token. | use of the cookie by another web server of the host, which receives it too |
+//! | A change comes through a proxy without the page's token. | cross-site requests, if a browser sends no `Origin` |
 //!
 //! A user authenticates in one of four ways:
 //!
-//! * with a session cookie;
+//! * with the cookie and the token of a session;
 //! * with a name and password in each request, as scrapers and `curl -u` do;
 //! * with the key from the link that the console printed;
 //! * through a proxy that names the user and proves itself with a shared secret.
@@ -32,7 +33,7 @@ use crate::control::message::ApiError;
 use crate::net::renewed::Reloadable;
 use crate::util::report::Code;
 
-/// The header in which the page sends its session's CSRF token with every change.
+/// The header in which the page sends its session's token with every request.
 const TOKEN_HEADER: &str = "x-woodward-token";
 /// The header in which a proxy sends the shared secret.
 const SECRET_HEADER: &str = "x-woodward-secret";
@@ -227,8 +228,10 @@ impl Access {
         let authorization =
             headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let session = self.session_cookie(headers).and_then(|cookie| self.sessions.find(cookie));
-        let session =
-            session.filter(|session| session.mark == self.password_version(&session.name));
+        let session = session.filter(|session| {
+            let is_proven = has_token(headers, session) || by_proxy.as_ref() == Some(&session.name);
+            is_proven && session.mark == self.password_version(&session.name)
+        });
         // A proxy with its own password prompt forwards those credentials, which are not valid
         // here. Checking them would also delay every request of a logged-in page.
         let is_known = by_proxy.is_some() || session.is_some() && is_from_browser(headers);
@@ -251,11 +254,13 @@ impl Access {
         Some(Visitor { role: self.role(&name)?, name, has_credentials: false, session })
     }
 
-    /// Returns whether a user is still authenticated. The account may have been removed, or its
-    /// password changed.
+    /// Returns whether a user is still authenticated. The user may have logged out, or the account
+    /// may have been removed or its password changed.
     pub fn is_let_in(&self, visitor: &Visitor) -> bool {
-        let same = |session: &Session| session.mark == self.password_version(&session.name);
-        self.role(&visitor.name).is_some() && visitor.session.as_ref().is_none_or(same)
+        let is_valid = |session: &Session| {
+            session.mark == self.password_version(&session.name) && self.sessions.is_open(session)
+        };
+        self.role(&visitor.name).is_some() && visitor.session.as_ref().is_none_or(is_valid)
     }
 
     /// Checks that the user has at least this role and, for a change, that the request is not
@@ -280,11 +285,9 @@ impl Access {
             ));
         }
 
-        let token =
-            headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let has_token =
-            visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
-        if changes && !visitor.has_credentials && !has_token {
+        let is_from_page =
+            visitor.session.as_ref().is_some_and(|session| has_token(headers, session));
+        if changes && !visitor.has_credentials && !is_from_page {
             let problem = ApiError::with_code(
                 Code::NotPermitted,
                 "cannot do that: this page belongs to an earlier login session",
@@ -308,8 +311,14 @@ impl Access {
         }
     }
 
-    /// Checks the credentials and starts a session. Returns the `Set-Cookie` value.
-    pub async fn log_in(&self, login: Login, from: IpAddr) -> Result<String, Refusal> {
+    /// Checks the credentials and starts a session in place of the browser's earlier one. Returns
+    /// the session and the `Set-Cookie` value.
+    pub async fn log_in(
+        &self,
+        login: Login,
+        headers: &HeaderMap,
+        from: IpAddr,
+    ) -> Result<(Session, String), Refusal> {
         let known = match (&self.login_mode, login) {
             (Entry::Link { key, name }, Login::Key { key: shown })
                 if constant_time_eq(key, &shown) =>
@@ -324,8 +333,10 @@ impl Access {
 
         match known {
             Some(name) => {
-                let (cookie, _) = self.sessions.begin(&name, self.password_version(&name));
-                Ok(self.set_cookie_header(&cookie))
+                // The browser is about to lose the cookie with which it could end that session.
+                self.end_session(headers);
+                let (cookie, session) = self.sessions.begin(&name, self.password_version(&name));
+                Ok((session, self.set_cookie_header(&cookie)))
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
@@ -344,10 +355,14 @@ impl Access {
 
     /// Ends the session. Returns the `Set-Cookie` value that removes the cookie.
     pub fn log_out(&self, headers: &HeaderMap) -> String {
+        self.end_session(headers);
+        format!("{}=; Path=/; Max-Age=0", self.cookie)
+    }
+
+    fn end_session(&self, headers: &HeaderMap) {
         if let Some(cookie) = self.session_cookie(headers) {
             self.sessions.end(cookie);
         }
-        format!("{}=; Path=/; Max-Age=0", self.cookie)
     }
 
     fn set_cookie_header(&self, value: &str) -> String {
@@ -411,6 +426,12 @@ impl Access {
         let password = password.to_owned();
         self.attempts.check(name, from, move || accounts.verify(&own, &password)).await
     }
+}
+
+/// Returns whether a request has the token of this session.
+fn has_token(headers: &HeaderMap, session: &Session) -> bool {
+    let token = headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok());
+    token.is_some_and(|token| constant_time_eq(&session.token, token))
 }
 
 /// Generates the key for the login link. It is valid for one run of the console.
@@ -482,10 +503,12 @@ mod tests {
         accounts::add(&file, "ana", Role::Operator, Some("one")).unwrap();
         let access = access(&file, None);
         let login = Login::Password { name: "ana".to_owned(), password: "one".to_owned() };
-        let cookie = access.log_in(login, HERE).await.unwrap();
+        let (session, cookie) = access.log_in(login, &HeaderMap::new(), HERE).await.unwrap();
         let cookie = cookie.split(';').next().unwrap();
-        let headers =
-            HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_str(cookie).unwrap())]);
+        let headers = HeaderMap::from_iter([
+            (header::COOKIE, HeaderValue::from_str(cookie).unwrap()),
+            (HeaderName::from_static(TOKEN_HEADER), HeaderValue::from_str(&session.token).unwrap()),
+        ]);
         let ana = access.visitor(&headers, HERE).await.expect("she has logged in");
         assert!(access.is_let_in(&ana));
         accounts::add(&file, "ana", Role::Operator, Some("two")).unwrap();

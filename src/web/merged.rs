@@ -4,6 +4,7 @@
 //! nothing is missed. Duplicates are recognized by their sequence numbers.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response};
@@ -22,6 +23,9 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::steady::steady;
 use crate::util::sort::StableSort;
 use crate::util::task::{boxed, spawn};
+
+/// How often an idle stream checks that its user is still logged in.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The default number of output lines.
 const DEFAULT_LINES: usize = 10;
@@ -154,8 +158,16 @@ impl MergedQuery<'_> {
             // Dropping the set when this task ends aborts the followers.
             let _followers = followers;
             while is_let_in() && reader.send(Bytes::from(std::mem::take(&mut text))).await.is_ok() {
-                let line =
-                    tokio::select! { line = coming.recv() => line, () = reader.closed() => return };
+                let line = loop {
+                    tokio::select! {
+                        line = coming.recv() => break line,
+                        () = reader.closed() => return,
+                        () = tokio::time::sleep(ACCESS_CHECK_INTERVAL) => {}
+                    }
+                    if !is_let_in() {
+                        return;
+                    }
+                };
                 // End the stream when a daemon exits, so that the client reconnects and gets the
                 // next daemon too.
                 let Some(Some(line)) = line else { return };

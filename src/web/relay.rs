@@ -355,7 +355,7 @@ pub fn error_response(problem: ApiError) -> Refusal {
 fn strip_source_lines(problem: ApiError) -> ApiError {
     let is_line = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());
-        line.starts_with(' ') && rest.trim_start().starts_with('|')
+        rest.trim_start().starts_with('|')
     };
     let error: Vec<&str> = problem.error.lines().filter(|line| !is_line(line)).collect();
     ApiError { error: error.join("\n"), ..problem }

@@ -3,8 +3,8 @@
 //! | request | response | allowed for |
 //! |---|---|---|
 //! | `GET /`, `/page/NAME` | the page | everyone |
-//! | `POST /login`, `/logout` | sets or removes the session cookie | everyone |
-//! | `GET /session` | the user, the role and the CSRF token | logged-in users |
+//! | `POST /login`, `/logout` | begins a session with its cookie and token, or ends it | everyone |
+//! | `GET /session` | the user, the role and the session's token | logged-in users |
 //! | `GET /live?path=` | the live status ([`super::live`]) | viewers |
 //! | `GET /logs?path=&since=&until=&grep=&n=&follow=` | a log search ([`super::logs`]) | viewers |
 //! | `GET /metrics` | OpenMetrics | viewers |
@@ -134,7 +134,10 @@ async fn require_login(
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
         // The page shows the login form on 401, so use that only if there are accounts.
         let (status, hint) = if console.access.has_accounts() {
-            (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication")
+            (
+                StatusCode::UNAUTHORIZED,
+                "log in; a script or a scraper must use HTTP basic authentication",
+            )
         } else {
             (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started")
         };
@@ -219,10 +222,11 @@ async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
 async fn log_in(
     State(console): State<Console>,
     ConnectInfo(Peer(from)): ConnectInfo<Peer>,
+    headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> HandlerResult {
-    let cookie = console.access.log_in(login, from.ip()).await?;
-    Ok(([(header::SET_COOKIE, cookie)], Json(())).into_response())
+    let (session, cookie) = console.access.log_in(login, &headers, from.ip()).await?;
+    Ok(([(header::SET_COOKIE, cookie)], Json(json!({ "token": session.token }))).into_response())
 }
 
 async fn log_out(State(console): State<Console>, headers: HeaderMap) -> Response {

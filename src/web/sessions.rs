@@ -1,9 +1,9 @@
-//! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself
-//! can read.
+//! Login sessions. Each has a cookie for the browser, and a token that only the page itself can
+//! read. A request needs both, because browsers send a cookie to every port of a host.
 //!
-//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be
-//! stored in a file, so that they survive a restart of the console. The file has only hashes of the
-//! cookies, which cannot be used to log in.
+//! A session ends when the user logs out, or after twelve hours without a request or an open
+//! stream. Sessions can be stored in a file, so that they survive a restart of the console. The
+//! file has only hashes of the cookies, which cannot be used to log in.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -31,7 +31,9 @@ const MAX_SESSIONS: usize = 1000;
 pub struct Session {
     /// The user name.
     pub name: String,
-    /// The CSRF token that the page sends with every change.
+    /// The hash of the cookie.
+    id: String,
+    /// The token that the page sends with every request.
     pub token: String,
     /// Identifies the password that was valid at login. The session ends when the password
     /// changes.
@@ -44,6 +46,13 @@ impl Session {
     fn is_valid(&self, now: u64) -> bool {
         now.saturating_sub(self.last_used) < SESSION_LIFETIME
     }
+}
+
+/// The contents of the file.
+#[derive(Deserialize)]
+struct Stored {
+    #[serde(default)]
+    sessions: Vec<Session>,
 }
 
 /// All sessions.
@@ -59,16 +68,17 @@ impl Sessions {
     /// have to log in again.
     pub fn stored_in(file: PathBuf) -> Sessions {
         let read = std::fs::read(&file)
-            .and_then(|text| Ok(serde_json::from_slice::<HashMap<_, _>>(&text)?));
-        let all = read.unwrap_or_else(|error| {
+            .and_then(|text| Ok(serde_json::from_slice::<Stored>(&text)?.sessions));
+        let sessions = read.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 print_stderr(format_args!(
                     "warning: cannot resume the logins in {}: {error}",
                     file.display()
                 ));
             }
-            HashMap::new()
+            Vec::new()
         });
+        let all = sessions.into_iter().map(|session| (session.id.clone(), session)).collect();
         Sessions { all: Mutex::new(all), file: Some(file) }
     }
 
@@ -76,8 +86,13 @@ impl Sessions {
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
         let cookie = random_secret();
         let now = clock::wall();
-        let session =
-            Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
+        let session = Session {
+            name: name.to_owned(),
+            id: hash(&cookie),
+            token: random_secret(),
+            mark,
+            last_used: now,
+        };
         let mut all = self.all.locked();
         all.retain(|_, session| session.is_valid(now));
         if all.len() >= MAX_SESSIONS
@@ -86,19 +101,27 @@ impl Sessions {
         {
             all.remove(&oldest);
         }
-        all.insert(hash(&cookie), session.clone());
+        all.insert(session.id.clone(), session.clone());
         self.store(&all);
         (cookie, session)
     }
 
     /// Returns the session for this cookie unless it has expired, and marks it as used.
     pub fn find(&self, cookie: &str) -> Option<Session> {
-        let key = hash(cookie);
+        self.touch(&hash(cookie))
+    }
+
+    /// Returns whether a session has not ended yet, and marks it as used.
+    pub fn is_open(&self, session: &Session) -> bool {
+        self.touch(&session.id).is_some()
+    }
+
+    fn touch(&self, id: &str) -> Option<Session> {
         let now = clock::wall();
         let mut all = self.all.locked();
-        let session = all.get(&key).filter(|session| session.is_valid(now))?.clone();
+        let session = all.get(id).filter(|session| session.is_valid(now))?.clone();
         if now.abs_diff(session.last_used) >= USE_PRECISION {
-            all.insert(key, Session { last_used: now, ..session.clone() });
+            all.insert(id.to_owned(), Session { last_used: now, ..session.clone() });
             self.store(&all);
         }
         Some(session)
@@ -114,9 +137,12 @@ impl Sessions {
 
     fn store(&self, all: &HashMap<String, Session>) {
         let Some(file) = &self.file else { return };
-        let text = serde_json::to_vec(all).unwrap_or_default();
+        let sessions: Vec<&Session> = all.values().collect();
+        let text = serde_json::json!({ "sessions": sessions }).to_string();
         let temporary = atomic_file::hidden_temporary(file);
-        if let Err(error) = atomic_file::replace_unsynced_via(&temporary, file, &text, PRIVATE) {
+        if let Err(error) =
+            atomic_file::replace_unsynced_via(&temporary, file, text.as_bytes(), PRIVATE)
+        {
             print_stderr(format_args!(
                 "warning: cannot store the logins in {}: {error}",
                 file.display()
@@ -157,10 +183,11 @@ mod tests {
     fn a_session_is_found_by_its_cookie_until_it_ends() {
         let sessions = Sessions::default();
         let (cookie, session) = sessions.begin("ana", None);
-        assert_eq!(sessions.find(&cookie).map(|found| found.token), Some(session.token));
+        assert_eq!(sessions.find(&cookie).map(|found| found.token), Some(session.token.clone()));
+        assert!(sessions.is_open(&session));
         assert!(sessions.find("").is_none() && sessions.find(&random_secret()).is_none());
         sessions.end(&cookie);
-        assert!(sessions.find(&cookie).is_none());
+        assert!(sessions.find(&cookie).is_none() && !sessions.is_open(&session));
     }
 
     #[test]

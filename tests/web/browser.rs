@@ -233,6 +233,25 @@ fn a_viewer_is_offered_no_commands() {
 }
 
 #[test]
+fn another_server_of_the_host_cannot_use_the_cookie_that_it_receives() {
+    let bed = Bed::up(TREE);
+    let console = Console::start(&bed, &[]);
+    run_scenario("neighbour", &console, &["t/b"]);
+    assert_eq!(bed.row("t/b")["restarts"], 1);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_second_window_shares_the_login_and_the_logout() {
+    let bed = Bed::up(TALKING);
+    let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
+    run_scenario("logout", &console, &["ana", "ana"]);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
 fn a_proxy_user_gets_a_new_session_without_reloading() {
     let bed = Bed::up(TREE);
     let secret = "0123456789abcdef";

@@ -31,8 +31,8 @@ fn a_401_offers_basic_authentication_except_to_browsers() {
 fn a_session_works_behind_a_proxy_with_tls_and_its_own_password() {
     let bed = Bed::new();
     let console = console_with_accounts(&bed);
-    let [cookie, _] = console.log_in(LOGIN);
-    let session = console.request("GET /session", &[&cookie, &basic_auth("wrong")], "");
+    let [cookie, token] = console.log_in(LOGIN);
+    let session = console.request("GET /session", &[&cookie, &token, &basic_auth("wrong")], "");
     assert_eq!((session.status, session.header("x-accel-buffering")), (200, "no"));
     let is_secure = |header: &str| {
         console
@@ -96,12 +96,12 @@ fn logins_survive_a_restart_of_the_console_and_logouts_do_too() {
         })
     };
     let console = start();
-    let ([cookie, token], [ended, _]) = (console.log_in(LOGIN), console.log_in(LOGIN));
+    let ([cookie, token], [ended, ended_token]) = (console.log_in(LOGIN), console.log_in(LOGIN));
     assert_eq!(console.status("POST /logout", &[&ended]), 200);
     drop(console);
     let console = start();
     assert_eq!(console.status("POST /v1/hold?path=t/a", &[&cookie, &token]), 200);
-    assert_eq!(console.status("GET /session", &[&ended]), 401);
+    assert_eq!(console.status("GET /session", &[&ended, &ended_token]), 401);
     let stored = bed.read(&address.replace("127.0.0.1:", "web-sessions-"));
     assert!(
         stored.contains("ana") && !stored.contains(cookie.rsplit('=').next().expect("a value"))
@@ -114,8 +114,8 @@ fn logins_survive_a_restart_of_the_console_and_logouts_do_too() {
 fn a_polled_stream_belongs_to_the_user_who_opened_it() {
     let bed = Bed::up(super::TREE);
     let console = console_with_accounts(&bed);
-    let [cookie, _] = console.log_in(LOGIN);
-    let opened = console.request("GET /live", &[&cookie, "X-Woodward-Poll: 1"], "").json();
+    let [cookie, token] = console.log_in(LOGIN);
+    let opened = console.request("GET /live", &[&cookie, &token, "X-Woodward-Poll: 1"], "").json();
     let address = format!("/poll/{}", opened["poll"].as_str().expect("the stream has an ID"));
     let poll = format!("GET {address}");
     assert_eq!(
@@ -123,10 +123,10 @@ fn a_polled_stream_belongs_to_the_user_who_opened_it() {
         (401, 204)
     );
     bed.wait("the status", |_| {
-        console.request(&poll, &[&cookie], "").body.contains("event: state")
+        console.request(&poll, &[&cookie, &token], "").body.contains("event: state")
     });
-    assert_eq!(console.status(&format!("DELETE {address}"), &[&cookie]), 204);
-    assert_eq!(console.status(&poll, &[&cookie]), 204);
+    assert_eq!(console.status(&format!("DELETE {address}"), &[&cookie, &token]), 204);
+    assert_eq!(console.status(&poll, &[&cookie, &token]), 204);
     drop(console);
     bed.stop();
 }

@@ -7,6 +7,7 @@ mod conventions;
 mod history;
 mod metrics;
 mod proxy;
+mod sessions;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -106,7 +107,7 @@ impl Console {
         let cookie = answer.header("set-cookie");
         assert!(cookie.contains("httponly; samesite=strict"), "{cookie}");
         let cookie = format!("Cookie: {}", cookie.split(';').next().expect("a cookie"));
-        let session = self.request("GET /session", &[&cookie], "").json();
+        let session = answer.json();
         let token = session["token"].as_str().expect("a session has a token");
         [cookie, format!("X-Woodward-Token: {token}")]
     }
@@ -208,8 +209,9 @@ fn the_printed_link_is_required_for_access() {
         "t/a"
     );
     let key = console.link.rsplit('=').next().expect("a key");
-    let [cookie, _] = console.log_in(&format!("{{\"key\":\"{key}\"}}"));
-    assert_eq!(console.status("GET /v1/status", &[&cookie]), 200);
+    let [cookie, token] = console.log_in(&format!("{{\"key\":\"{key}\"}}"));
+    assert_eq!(console.status("GET /v1/status", &[&cookie, &token]), 200);
+    assert_eq!(console.status("GET /session", &[&cookie]), 403);
     drop(console);
     bed.stop();
 }
@@ -292,12 +294,12 @@ fn cross_site_requests_can_neither_read_nor_change_anything() {
     let own = format!("Origin: http://{}", console.address());
     let refused: [(&str, &[&str], u16); 6] = [
         // This simulates DNS rebinding.
-        ("GET /v1/status", &[&cookie, "Host: elsewhere.example"], 421),
-        ("GET /v1/status", &[&cookie, "Sec-Fetch-Site: cross-site"], 403),
+        ("GET /v1/status", &[&cookie, &token, "Host: elsewhere.example"], 421),
+        ("GET /v1/status", &[&cookie, &token, "Sec-Fetch-Site: cross-site"], 403),
         (restart, &[&cookie, &token, "Origin: http://elsewhere.example"], 403),
         (restart, &[&cookie, &token, "Origin: null"], 403),
-        (restart, &[&cookie, &own], 403),
-        (restart, &[&cookie, &own, "X-Woodward-Token: 0"], 403),
+        (restart, &[&cookie, &own], 401),
+        (restart, &[&cookie, &own, "X-Woodward-Token: 0"], 401),
     ];
     for (request, headers, status) in refused {
         assert_eq!(console.status(request, headers), status, "{request} {headers:?}");
@@ -305,7 +307,7 @@ fn cross_site_requests_can_neither_read_nor_change_anything() {
     assert_eq!(bed.generation("t/b"), generation);
     assert_eq!(console.status(restart, &[&cookie, &token, &own]), 200);
     assert_eq!(console.status("POST /logout", &[&cookie]), 200);
-    assert_eq!(console.status("GET /v1/status", &[&cookie]), 401);
+    assert_eq!(console.status("GET /v1/status", &[&cookie, &token]), 401);
     drop(console);
     bed.stop();
 }
@@ -369,10 +371,18 @@ fn environment_secrets_appear_in_no_response() {
     }
     // An error is reported with its location, but without the source line that a terminal would
     // show.
-    bed.write("tree.toml", &changed.replace("{ PASSWORD", "{ 1 = 2, PASSWORD"));
-    for request in ["GET /changes", "POST /v1/apply"] {
+    let broken = changed.replace("{ PASSWORD", "{ BAIT = \"dogfish\" PASSWORD");
+    for line in [8, 34, 120] {
+        bed.write("tree.toml", &("\n".repeat(line - 8) + &broken));
+        for request in ["GET /changes", "POST /v1/apply"] {
+            let answer = console.request(request, &[&console.auth_header()], "");
+            let place = format!("tree.toml:{line}:");
+            assert!(answer.body.contains(&place), "{request}: {}", answer.body);
+            assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
+        }
+    }
+    for request in ["GET /changes", "GET /v1/events?n=500", "GET /v1/problems", "GET /v1/status"] {
         let answer = console.request(request, &[&console.auth_header()], "");
-        assert!(answer.body.contains("tree.toml:8:"), "{request}: {}", answer.body);
         assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
     }
     drop(console);

@@ -40,8 +40,20 @@ import { readLines, SilenceError } from "./stream.js";
  * @typedef {Record<string, string | number | boolean | null | undefined>} Query
  */
 
-/** Marks the page's requests, so that the server does not make the browser prompt for a password. */
-const HEADERS = { "x-requested-with": "woodward" };
+/**
+ * The name under which the session's token is stored. Unlike cookies, the storage is separate for each port, and all windows of
+ * the console share it. A proxy may serve several consoles under one origin.
+ */
+const TOKEN_KEY = `woodward-token ${new URL("..", import.meta.url).pathname}`;
+
+/**
+ * Returns the headers of every request. `x-requested-with` keeps the server from making the browser prompt for a password.
+ *
+ * @param {string} [token] the default is the token of the latest login in any window
+ */
+function pageHeaders(token = localStorage.getItem(TOKEN_KEY) ?? "") {
+  return { "x-requested-with": "woodward", "x-woodward-token": token };
+}
 
 /** The delay before a stream is opened again, in ms. */
 const RETRY_DELAY = 1000;
@@ -88,6 +100,8 @@ export async function loadSession() {
     if (error instanceof ApiError && error.status === 401) return null;
     throw error;
   }
+  // A user whom a proxy names has no other way to get the token.
+  localStorage.setItem(TOKEN_KEY, session.token);
   return session;
 }
 
@@ -146,19 +160,21 @@ async function checked(response) {
  */
 export async function get(endpoint, query) {
   // The browser's cache would make identical queries of several windows wait for each other.
-  const response = await fetch(url(endpoint, query), { cache: "no-store", headers: HEADERS, signal: queries.signal });
+  const response = await fetch(url(endpoint, query), { cache: "no-store", headers: pageHeaders(), signal: queries.signal });
   return (await checked(response)).json();
 }
 
-/**
- * Posts a login or logout request.
- *
- * @param {string} endpoint
- * @param {unknown} body
- */
-export async function post(endpoint, body) {
-  const headers = { ...HEADERS, "content-type": "application/json" };
-  await checked(await fetch(url(endpoint), { method: "POST", headers, body: JSON.stringify(body) }));
+/** Begins a session. @param {{ key: string } | { name: string, password: string }} credentials */
+export async function logIn(credentials) {
+  const headers = { ...pageHeaders(), "content-type": "application/json" };
+  const response = await checked(await fetch(url("/login"), { method: "POST", headers, body: JSON.stringify(credentials) }));
+  localStorage.setItem(TOKEN_KEY, (await response.json()).token);
+}
+
+/** Ends the session in all windows. */
+export async function logOut() {
+  await checked(await fetch(url("/logout"), { method: "POST", headers: pageHeaders() }));
+  localStorage.removeItem(TOKEN_KEY);
 }
 
 /**
@@ -166,7 +182,7 @@ export async function post(endpoint, body) {
  * @param {RequestInit} options
  */
 async function poll(id, options) {
-  return checked(await fetch(url(`/poll/${id}`), { ...options, headers: HEADERS }));
+  return checked(await fetch(url(`/poll/${id}`), { ...options, headers: pageHeaders() }));
 }
 
 /**
@@ -180,11 +196,11 @@ async function poll(id, options) {
 export async function command(name, query, onStep = () => {}) {
   /** @type {Parameters<typeof readLines>[0]} */
   const open = async (headers, signal) => {
-    const send = () =>
-      fetch(url(`/v1/${name}`, query), { method: "POST", signal, headers: { ...HEADERS, ...headers, "x-woodward-token": session?.token ?? "" } });
+    // The token is this window's own, so that no command runs as another user who has logged in since.
+    const send = () => fetch(url(`/v1/${name}`, query), { method: "POST", signal, headers: { ...pageHeaders(session?.token ?? ""), ...headers } });
     const response = await send();
-    // When a session has ended, its token is invalid, but a user behind a proxy is still logged in.
-    return checked(response.status === 403 && (await renewSession()) ? await send() : response);
+    // When a session has ended, the user may have logged in again in another window, or a proxy may still name the user.
+    return checked([401, 403].includes(response.status) && (await renewSession()) ? await send() : response);
   };
   /** @type {Problem | null} */
   let problem = null;
@@ -218,7 +234,7 @@ export function subscribe(endpoint, query, handlers, onError) {
   let [event, lastHeard] = ["", Date.now()];
   /** @type {Parameters<typeof readLines>[0]} */
   const open = async (headers, signal) =>
-    checked(await fetch(url(endpoint, query), { signal, cache: "no-store", headers: { ...HEADERS, ...headers } }));
+    checked(await fetch(url(endpoint, query), { signal, cache: "no-store", headers: { ...pageHeaders(), ...headers } }));
   const onLine = (/** @type {string} */ line) => {
     lastHeard = Date.now();
     if (line.startsWith("event: ")) event = line.slice("event: ".length);

@@ -21,6 +21,7 @@ const dialog = /** @type {HTMLDialogElement} */ (byId("dialog"));
 let toastTimer = 0;
 
 export const isDialogOpen = () => dialog.open;
+export const closeDialog = () => dialog.close();
 
 /**
  * Shows information.

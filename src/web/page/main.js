@@ -3,10 +3,10 @@
 // The URL fragment selects the view, so that the browser's history works: `#/PATH` for a service or supervisor,
 // and `#?VIEW&NAME=VALUE` for the other views.
 
-import { ApiError, get, hasRole, hostOf, loadSession, post, toProblem, url } from "./api.js";
+import { ApiError, get, hasRole, hostOf, loadSession, logIn, logOut, toProblem, url } from "./api.js";
 import { affectedPaths, changesView } from "./changes.js";
 import { clusterView } from "./cluster.js";
-import { inform, isDialogOpen } from "./dialog.js";
+import { closeDialog, inform, isDialogOpen } from "./dialog.js";
 import { byId, el, poll, put, setText } from "./dom.js";
 import { dateTime, MINUTE, plural, zoneName } from "./format.js";
 import { incidentsView } from "./incidents.js";
@@ -78,6 +78,7 @@ function route() {
 function showLoggedOut(element) {
   follow(null);
   viewLifetime.abort();
+  closeDialog();
   view = null;
   byId("header").hidden = byId("banner").hidden = true;
   bannerText = warningsText = "";
@@ -157,7 +158,7 @@ function showLoginForm() {
     event.preventDefault();
     submit.disabled = true;
     try {
-      await post("/login", { name: name.value, password: password.value });
+      await logIn({ name: name.value, password: password.value });
       await start();
     } catch (error) {
       put(message, toProblem(error).error);
@@ -177,7 +178,7 @@ async function start() {
   const key = /^#key=([0-9a-f]+)$/.exec(location.hash)?.[1];
   if (key) {
     history.replaceState(null, "", location.pathname);
-    await post("/login", { key }).catch(() => {});
+    await logIn({ key }).catch(() => {});
   }
   let session;
   try {
@@ -227,7 +228,7 @@ document.addEventListener("keydown", (event) => {
 });
 
 byId("help").addEventListener("click", showKeys);
-byId("log-out").addEventListener("click", () => post("/logout", null).catch(() => {}).then(start));
+byId("log-out").addEventListener("click", () => logOut().catch(() => {}).then(start));
 // Opening the printed link in a tab that already shows the page only changes the fragment.
 window.addEventListener("hashchange", () => (location.hash.startsWith("#key=") ? void start() : view && route()));
 on("change", renderFrame);

@@ -10,6 +10,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
+import { createServer as createWebServer } from "node:http";
 import { connect, createServer } from "node:net";
 import { Transform } from "node:stream";
 import { accessibilityViolations, open, usePageFromCheckout } from "./browser.js";
@@ -387,6 +388,51 @@ const scenarios = {
     await page.locator(".why .answer").waitFor();
     assert.equal(await page.locator(".actions button, .configuration button").count(), 0, "a viewer is offered commands");
     assert.ok(await page.locator("#to-changes").isHidden(), "a viewer is offered changes");
+  },
+
+  /** Visits a web server on another port, which gets the cookie. Then opens the link in a second window, and restarts a child in the first. */
+  async neighbour(page, path) {
+    await row(page, path).waitFor();
+    let cookie = "";
+    const neighbour = createWebServer((request, response) => {
+      cookie ||= request.headers.cookie ?? "";
+      response.end("another service");
+    }).unref();
+    await new Promise((resolve) => neighbour.listen(0, "127.0.0.1", resolve));
+    const second = await page.context().newPage();
+    await second.goto(`http://127.0.0.1:${neighbour.address().port}/`);
+    assert.match(cookie, /^woodward_/);
+    assert.equal(await second.evaluate(() => localStorage.length), 0, "the other port sees the token");
+    for (const endpoint of ["session", "v1/status", "logs"]) {
+      assert.equal((await fetch(new URL(endpoint, page.url()), { headers: { cookie } })).status, 403, endpoint);
+    }
+
+    second.setDefaultTimeout(timeout);
+    await second.goto(process.argv[3]);
+    await row(second, path).waitFor();
+    await openService(page, path);
+    await button(page, "Restart").click();
+    await confirmDialog(page);
+    await page.getByText(`Restarted ${path}.`).waitFor();
+  },
+
+  /** Follows the logs in a second window, and logs out in the first. The tree is `TALKING`. */
+  async logout(page, name, password) {
+    await logIn(page, name, password);
+    await row(page, "t/tty").waitFor();
+    const second = await page.context().newPage();
+    second.setDefaultTimeout(timeout);
+    await second.goto(new URL("#?logs", page.url()).href);
+    await second.getByText("the manual").waitFor();
+    await second.keyboard.press("?");
+    await dialog(second).waitFor();
+
+    await page.locator("#log-out").click();
+    for (const one of [page, second]) await one.getByLabel("Password").waitFor();
+    assert.equal(await second.getByText("the manual").count(), 0, "the output is still shown");
+    assert.equal(await dialog(second).count(), 0, "a dialog covers the login form");
+    await logIn(second, name, password);
+    await second.getByText("the manual").waitFor();
   },
 
   /** Checks that a child is shown, along with a warning about the unresponsive daemon at `socket`. */
