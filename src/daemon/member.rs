@@ -28,6 +28,8 @@ use crate::util::values::fnv1a;
 pub(super) struct Member {
     prepared: Prepared,
     store: Arc<Etcd>,
+    /// Whether the settings have neither a login nor a client certificate for etcd.
+    is_etcd_open: bool,
     reporter: ProblemReporter,
 }
 
@@ -80,7 +82,9 @@ pub(super) async fn prepare(
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
     let reporter =
         ProblemReporter::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
-    Ok(Some(Member { prepared, store: Arc::new(store), reporter }))
+    let is_etcd_open =
+        settings.etcd_user.is_empty() && settings.etcd_certificate.as_os_str().is_empty();
+    Ok(Some(Member { prepared, store: Arc::new(store), is_etcd_open, reporter }))
 }
 
 /// Returns this node's name, its etcd client and its failsafe port, without using the network.
@@ -262,8 +266,9 @@ impl Member {
 
     /// Starts the cluster task.
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
-        dispatcher
-            .save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));
+        let etcd = self.store.clone();
+        let decisions = super::decision_store::DecisionStore { etcd, is_open: self.is_etcd_open };
+        dispatcher.save_groups_in(Box::new(decisions));
         let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.reporter);
         Joined { handle, task }
     }

@@ -1,6 +1,7 @@
 //! Saved stops and variables follow a failover group to the next node.
 
 use super::namespace::{in_a_network, node, wait_until_on};
+use crate::support::bed::Bed;
 
 const TREE: &str = r#"id = "g"
 [vars]
@@ -37,5 +38,74 @@ fn saved_decisions_and_their_removal_reach_the_next_node() {
         second.client_ok(&["cluster", "move", "g", "n0"]);
         wait_until_on(&first, "n0");
         assert_eq!(first.read("log"), "motor\nspeed 1\nmotor\nspeed 1\n");
+    });
+}
+
+fn tree_with_password() -> String {
+    TREE.replace("[vars]", "[vars]\ndb_password = \"none\"\nupstream = \"none\"")
+        .replace("echo speed ${speed}", "echo ${speed} ${db_password} ${upstream}")
+}
+
+#[test]
+fn a_secret_is_not_saved_in_an_open_etcd_but_an_old_one_is_read_and_removed() {
+    in_a_network(|etcd| {
+        let first = node(etcd, "n0", &tree_with_password());
+        wait_until_on(&first, "n0");
+        first.wait_until_up();
+        let stored = || etcd.ctl(&["get", "--prefix", "/woodward/"]);
+        let log = first.read("log");
+        for secret in ["db_password=hush-4417", "upstream=amqp://app:hush-4417@mq"] {
+            for more in [&[][..], &["--no-wait"], &["--dry-run"]] {
+                let args = [&["apply", "--var", "speed=2", "--var", secret, "--save"], more];
+                let refused = first.client(&args.concat());
+                let text = String::from_utf8_lossy(&refused.stderr);
+                assert_eq!(refused.status.code(), Some(78), "{text}");
+                assert!(text.contains("it is a secret") && !text.contains("hush"), "{text}");
+            }
+        }
+        assert_eq!(first.read("log"), log, "a service was restarted");
+        assert!(!stored().contains("/var/"), "{}", stored());
+
+        // An earlier release has saved a password.
+        first.client_ok(&["apply", "--var", "speed=2", "--save"]);
+        let all = stored();
+        let mut entry = all.lines().skip_while(|line| !line.ends_with("/var/speed"));
+        let (key, value) = entry.next().zip(entry.next()).expect("the variable is in etcd");
+        let old = value.replace("\"2\"", "\"hush-old\"");
+        etcd.ctl(&["put", &key.replace("speed", "db_password"), &old]);
+
+        let second = node(etcd, "n1", &tree_with_password());
+        first.client_ok(&["cluster", "move", "g", "n1"]);
+        wait_until_on(&second, "n1");
+        second.client_ok(&["apply", "--var", "speed=3", "--save"]);
+        assert_eq!(second.read("log"), "motor\n2 hush-old none\n");
+        second.client_ok(&["apply", "--unset", "db_password"]);
+        assert!(!stored().contains("hush"), "{}", stored());
+    });
+}
+
+#[test]
+fn a_secret_is_saved_in_an_etcd_with_a_login() {
+    in_a_network(|etcd| {
+        etcd.ctl(&["user", "add", "root:sesame"]);
+        etcd.ctl(&["user", "grant-role", "root", "root"]);
+        etcd.ctl(&["auth", "enable"]);
+
+        let mut bed = Bed::new();
+        let password = bed.write("password", "sesame\n");
+        bed.settings(&format!(
+            "node = 'n0'\netcd = ['{}']\netcd_user = 'root'\netcd_password_file = {password:?}\n",
+            etcd.url(0)
+        ));
+        bed.write(
+            "g.toml",
+            &tree_with_password().replace("DIR", &bed.path().display().to_string()),
+        );
+        bed.run(&["g.toml"]);
+        wait_until_on(&bed, "n0");
+
+        bed.client_ok(&["apply", "--var", "db_password=hush-4417", "--save"]);
+        let stored = etcd.ctl(&["--user", "root:sesame", "get", "--prefix", "/woodward/"]);
+        assert!(stored.contains("hush-4417"), "{stored}");
     });
 }

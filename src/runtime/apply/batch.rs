@@ -270,6 +270,10 @@ impl Batch {
             }
         }
 
+        // The variables are saved only after the apply, which is too late for a refusal.
+        if self.proposals.iter().any(|proposal| proposal.plan.failover.is_some()) {
+            handle.saved.check_sharing(&self.terms.save)?;
+        }
         Ok(self.check_next_start(&handle.saved)?)
     }
 }

@@ -82,6 +82,10 @@ pub(crate) trait SharedStore: Send + Sync {
 
     /// Writes or deletes keys of a group in one transaction.
     fn write(&self, group: &str, changes: Vec<(String, Option<String>)>) -> Pending<()>;
+
+    /// Returns whether woodward presents neither a login nor a client certificate, so that any
+    /// other client can read the store too.
+    fn is_open(&self) -> bool;
 }
 
 /// The decisions that this daemon knows, by tree.
@@ -252,6 +256,24 @@ impl Saved {
         given: &[(String, String)],
     ) -> Vec<(String, String)> {
         overlay(given, variables(self.known.load().of(tree)))
+    }
+
+    /// Fails if saving `vars` for a failover group would put a secret into an open store.
+    pub(super) fn check_sharing(&self, vars: &[(String, String)]) -> Result<(), Failure> {
+        if !self.store.get().is_some_and(|store| store.is_open()) {
+            return Ok(());
+        }
+        let is_secret = |(name, value): &&(String, String)| {
+            !value.is_empty() && hide_value(name, value) != *value
+        };
+        let Some((name, _)) = vars.iter().find(is_secret) else { return Ok(()) };
+
+        let message = format!(
+            "cannot save {name}: it is a secret, and woodward uses etcd without a login or a client certificate"
+        );
+        Err(Failure::new(Code::Config, message).hint(
+            "put the secret into `credentials` or an `environment_file` on each node, or protect etcd and set etcd_user or etcd_certificate",
+        ))
     }
 
     pub(super) fn state_directory(&self) -> Option<PathBuf> {

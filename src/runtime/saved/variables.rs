@@ -192,6 +192,9 @@ impl Handle {
     ) -> Result<(), Failure> {
         let _turn = self.saved.turn.lock().await;
         let vars = overlay(&[], vars.to_vec());
+        if let Ok(Storage::Cluster(_)) = self.storage(tree) {
+            self.saved.check_sharing(&vars)?;
+        }
         let names: Vec<&str> = vars.iter().map(|(name, _)| name.as_str()).collect();
         self.store_decisions(tree, assignments(&vars, who)).await.map_err(cannot_save)?;
         self.record_saved(tree, format!("variable {} saved by {who}", names.join(", ")), who);
