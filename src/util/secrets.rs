@@ -1,7 +1,7 @@
 //! Masks secrets in text that is about to be shown.
 //!
-//! A secret is either *known*, because it came from an environment file, a credential or a variable
-//! with a secret name, or it is recognised by its form:
+//! A secret is either *known*, because it came from an environment file, a credential or a
+//! variable, or it is recognised by its form:
 //!
 //! | form | example |
 //! |---|---|

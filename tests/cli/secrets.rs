@@ -345,18 +345,61 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
         ("DB_PASSWORD_FILE", "/run/secrets/db"),
         ("ALLOW_EMPTY_PASSWORD", "True"),
         ("TOKEN_URL", "http://sso:8080"),
-        ("REGION", "north-4417"),
+        ("REGION", "eu-north-1"),
     ];
     let file = bed.write("tree.toml", tree);
     bed.run_with(&[file], |command| command.envs(own));
 
-    let public = "see /run/secrets/db True north-4417 http://sso:8080 postgresql";
+    let public = "see /run/secrets/db True eu-north-1 http://sso:8080 postgresql";
     for file in ["alarm.log", "state/t/history/history.jsonl"] {
         bed.wait(file, |bed| bed.read(file).contains(public));
         assert!(!bed.read(file).contains("hush"), "{}", bed.read(file));
     }
     assert_masked(&bed, &["status", "app"], public);
     assert_masked(&bed, &["why", "app"], public);
+    bed.stop();
+}
+
+#[test]
+fn every_variable_of_a_service_is_masked_in_excerpts_whatever_its_name() {
+    let mut bed = Bed::new();
+    let alarm = bed.path().join("alarm");
+    crate::support::bed::write_program(&alarm, "#!/bin/sh\ncat >>\"$0.log\"\n");
+    bed.settings(&format!("alert_command = {alarm:?}\n"));
+    bed.write(
+        "app.sh",
+        "echo $STRIPE_KEY $MAPS $SCRIPT
+         echo see $MODE $DATA $UPSTREAM $SHORT $WOODWARD_PATH else; exit 1",
+    );
+    let tree = r#"id = "t"
+        [[child]]
+        id = "other"
+        command = "sleep 1000"
+        [[child]]
+        id = "application"
+        command = "sh app.sh"
+        limit = { intensity = 0, exhausted = "park" }
+        environment.STRIPE_KEY = "hush-table-4417"
+        environment.SCRIPT = "hush-first-line\nelse\nhush-last-line"
+        environment.MODE = "production"
+        environment.DATA = "/var/lib/shop"
+        environment.UPSTREAM = "127.0.0.1:5432"
+        environment.SHORT = "abc1234""#;
+    let file = bed.write("tree.toml", tree);
+    bed.run_with(&[file], |command| command.env("MAPS", "hush-shell-4417"));
+
+    let public = "see production /var/lib/shop 127.0.0.1:5432 abc1234 t/application else";
+    for file in ["alarm.log", "state/t/history/history.jsonl"] {
+        bed.wait(file, |bed| bed.read(file).contains(public));
+        assert!(!bed.read(file).contains("hush"), "{}", bed.read(file));
+    }
+    assert_masked(&bed, &["status", "application"], public);
+    assert_masked(&bed, &["why", "application"], public);
+    assert!(bed.client_ok(&["logs", "application"]).contains("hush-table-4417 hush-shell-4417"));
+
+    // Only excerpts are masked in this way, so the plan still shows the same text in a command.
+    bed.write("tree.toml", &tree.replace("sleep 1000", "env hush-table-4417"));
+    assert!(bed.client_ok(&["plan", "tree.toml", "other"]).contains("hush-table-4417"));
     bed.stop();
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::os::own_environment;
 use crate::plan::{Plan, WorkerPlan};
-use crate::tree::named_secrets;
+use crate::tree::{named_secrets, secrets_in_variable};
 use crate::util::secrets::collection::remember;
 use crate::util::secrets::distinct_in_arguments;
 
@@ -30,7 +30,8 @@ fn of_workers(workers: &[WorkerPlan]) -> Vec<String> {
             variables.extend(worker.environment.iter());
         }
     }
-    secrets.extend(variables.into_iter().flat_map(|(name, value)| named_secrets(name, value)));
+    secrets
+        .extend(variables.into_iter().flat_map(|(name, value)| secrets_in_variable(name, value)));
     secrets
 }
 

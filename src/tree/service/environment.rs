@@ -543,6 +543,20 @@ pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     secrets.map(|(_, value)| value.clone()).chain(parts).collect()
 }
 
+/// Returns the texts to mask in excerpts of output for a variable that a service gets, from any
+/// source.
+pub(crate) fn secrets_in_variable(name: &str, value: &str) -> Vec<String> {
+    // woodward sets these itself, and an excerpt needs the names of services, groups and nodes.
+    let is_own = matches!(name, "WOODWARD_PATH" | "WOODWARD_NODE" | "SUPERVISOR_SERVER_URL");
+    if is_own || is_secret_name(name) {
+        return named_secrets(name, value);
+    }
+
+    // Each line is judged alone, or an exported shell function would mask every `else` and `done`.
+    let lines = value.lines().map(|line| (name.to_owned(), line.trim().to_owned()));
+    secrets_among(&lines.collect::<Vec<_>>())
+}
+
 /// Returns the secrets in a variable that need not come from a file, so that only its name and its
 /// form count. `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
 pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {

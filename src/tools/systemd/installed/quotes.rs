@@ -6,6 +6,7 @@ use super::nodes::arguments;
 use super::{Installed, Node};
 use crate::record::format::printable;
 use crate::safe_path;
+use crate::tree::secrets_in_variable;
 use crate::tree::service::environment_file;
 use crate::units::Scope;
 use crate::units::read::Loaded;
@@ -57,11 +58,11 @@ impl Installed {
         let mut secrets = if is_private { arguments(unit, "ExecStart") } else { Vec::new() };
         for (_, word) in unit.words("Service", "Environment") {
             let text = unit.name.expand(&word.text).0;
-            if let Some((name, value)) = text.split_once('=')
-                && (is_private || names_a_secret(name))
-            {
+            let Some((name, value)) = text.split_once('=') else { continue };
+            if is_private || names_a_secret(name) {
                 secrets.push(value.to_owned());
             }
+            secrets.extend(secrets_in_variable(name, value));
         }
 
         for line in unit.all("X-Woodward", "EnvironmentFile") {
