@@ -104,6 +104,7 @@ mod tests {
             pacemaker: None,
             before_apply: Vec::new(),
             secrets: Vec::new(),
+            environment_values: Vec::new(),
             at: None,
             version: 0,
         }

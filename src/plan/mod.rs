@@ -69,6 +69,8 @@ pub struct Plan {
     pub before_apply: Vec<Vec<String>>,
     /// The secret values in the environment that the plan was read with. They must never be shown.
     pub secrets: Vec<String>,
+    /// The values that `${env.NAME}` has supplied, if the tree was read for units.
+    pub environment_values: Vec<String>,
     /// The path of the subtree that the plan is restricted to, or `None` for the whole tree.
     pub at: Option<String>,
     /// A hash of the text of all the tree's files and of the digests in `files`, or 0 if it has no

@@ -89,6 +89,11 @@ pub fn is_variable(name: &str, value: &str) -> bool {
     is_variable_name(name) && !value.chars().any(is_noncharacter) && !encoding::has_raw_bytes(value)
 }
 
+/// Returns the line that sets a variable in a file for `EnvironmentFile=`.
+pub(crate) fn assignment(name: &str, value: &str) -> String {
+    format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
 /// Escapes a colon-separated search path. Relative directories are not allowed there and are left
 /// out.
 pub fn colons(path: &str) -> String {

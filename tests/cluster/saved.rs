@@ -56,7 +56,7 @@ fn a_secret_is_not_saved_in_an_open_etcd_but_an_old_one_is_read_and_removed() {
         let log = first.read("log");
         for secret in ["db_password=hush-4417", "upstream=amqp://app:hush-4417@mq"] {
             for more in [&[][..], &["--no-wait"], &["--dry-run"]] {
-                let args = [&["apply", "--var", "speed=2", "--var", secret, "--save"], more];
+                let args = [&["apply", "--var", "speed=2", "--var", secret, "--save"][..], more];
                 let refused = first.client(&args.concat());
                 let text = String::from_utf8_lossy(&refused.stderr);
                 assert_eq!(refused.status.code(), Some(78), "{text}");

@@ -273,6 +273,35 @@ fn values_that_are_copied_from_an_environment_file_stay_private() {
 }
 
 #[test]
+fn only_the_owner_can_read_an_imported_tree() {
+    let bed = Bed::new();
+    bed.write("Procfile", "web: sleep 1000\n");
+    bed.write("supervisord.conf", "[supervisord]\n[program:web]\ncommand=sleep 1000\n");
+    bed.write("compose.yaml", "services:\n  web:\n    image: web\n");
+    bed.write("jobs", "0 * * * * true\n");
+    bed.write("a.service", "[Service]\nExecStart=/bin/sleep 1000\n");
+    let output = bed.path().join("t.toml");
+    let mode = || fs::metadata(&output).expect("it was written").permissions().mode() & 0o777;
+
+    for import in [
+        "import procfile Procfile",
+        "import supervisord supervisord.conf",
+        "import compose compose.yaml --engine podman",
+        "import crontab jobs",
+        "units import ./a.service",
+    ] {
+        let command = format!("{import} --id t -o t.toml");
+        let (_, _, report) = run(&bed, &command);
+        assert_eq!(mode(), 0o600, "{import}: {report}");
+
+        fs::set_permissions(&output, fs::Permissions::from_mode(0o644)).expect("the test owns it");
+        let (_, _, report) = run(&bed, &command);
+        assert!(mode() == 0o600 && report.contains("only the owner"), "{import}: {report}");
+        fs::remove_file(&output).expect("it exists");
+    }
+}
+
+#[test]
 fn a_file_with_an_export_line_stays_the_source_of_its_values() {
     let mut bed = Bed::new();
     let file = bed.write("a.env", "export DEBUG=1\nKEY=first-secret\n");

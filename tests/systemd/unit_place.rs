@@ -230,8 +230,12 @@ command = ["${dir}/bin/${host}", "${env.NOT_FOR_UNITS:-default}", "${env.FOR_UNI
 "#;
     let fixture = Fixture::new(tree);
     let fixed = ["--host", "gas01", "--dir", "/usr/share/trees", "--program", "/usr/bin/woodward"];
-    let output =
-        fixture.check("generate", &[&fixed[..], &["--env", "FOR_UNITS=let-in"]].concat(), 0, &[]);
+    let output = fixture.check(
+        "generate",
+        &[&fixed[..], &["--dry-run", "--env", "FOR_UNITS=let-in"]].concat(),
+        0,
+        &[],
+    );
     assert!(output.contains("/usr/share/trees/bin/gas01 default let-in"), "{output}");
     assert!(
         output.contains("from /usr/share/trees/t.toml") && !output.contains("not found"),
@@ -239,8 +243,12 @@ command = ["${dir}/bin/${host}", "${env.NOT_FOR_UNITS:-default}", "${env.FOR_UNI
     );
     let here = fixture.dir.path().display().to_string();
     assert!(!output.contains(&here) && !output.contains("secret"), "{output}");
-    let output =
-        fixture.check("generate", &[&fixed[..], &["--env", "NOT_FOR_UNITS"]].concat(), 0, &[]);
+    let output = fixture.check(
+        "generate",
+        &[&fixed[..], &["--dry-run", "--env", "NOT_FOR_UNITS"]].concat(),
+        0,
+        &[],
+    );
     assert!(output.contains("gas01 secret default"), "{output}");
 }
 

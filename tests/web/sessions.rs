@@ -27,7 +27,8 @@ fn the_cookie_alone_opens_nothing() {
         "GET /v1/status",
         "POST /v1/restart?path=t/b",
     ] {
-        for headers in [&[&*cookie][..], &[&token], &[&cookie, &other_token]] {
+        let incomplete: [&[&str]; 3] = [&[&cookie], &[&token], &[&cookie, &other_token]];
+        for headers in incomplete {
             assert_eq!(console.status(request, headers), 401, "{request} {headers:?}");
         }
     }

@@ -51,6 +51,7 @@ pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<
         pacemaker: None,
         before_apply: Vec::new(),
         secrets: Vec::new(),
+        environment_values: Vec::new(),
         at: None,
         version: 0,
     })

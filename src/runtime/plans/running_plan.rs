@@ -121,6 +121,7 @@ impl RunningPlan {
             pacemaker: self.plan.pacemaker.clone(),
             before_apply: self.plan.before_apply.clone(),
             secrets: self.plan.secrets.clone(),
+            environment_values: Vec::new(),
             at: self.plan.at.clone(),
             version: self.plan.version,
         }

@@ -169,10 +169,7 @@ fn text_of_copy(args: &Args) -> Result<String, String> {
         }
         if escape::is_variable(name, value) {
             let prefix = if args.rename_reserved && is_reserved(name) { PREFIX } else { "" };
-            text += &format!(
-                "{prefix}{name}=\"{}\"\n",
-                value.replace('\\', "\\\\").replace('"', "\\\"")
-            );
+            text += &escape::assignment(&format!("{prefix}{name}"), value);
         } else {
             print_stderr(format_args!(
                 "systemd rejects {name}, so only `woodward units apply` can change it"

@@ -15,6 +15,7 @@ use crate::tree;
 use crate::units::manifest::{
     self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What,
 };
+use crate::units::private_environment;
 use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::CollectMap;
@@ -71,10 +72,11 @@ impl UnitDir {
         self.next_options = Some(options);
     }
 
-    /// Returns the files that the manifest lists for a tree, as far as they exist.
+    /// Returns the units that the manifest lists for a tree, as far as they exist.
     pub(crate) fn texts(&self, tree: &str) -> UnitTexts {
         let names = self.manifest.trees.get(tree).into_iter().flat_map(|owned| owned.files.keys());
         names
+            .filter(|name| !private_environment::is_file(name))
             .map(|name| (name.clone(), self.read_text(name)))
             .filter(|(_, text)| !text.is_empty())
             .collect_map()

@@ -29,6 +29,7 @@ mod keys;
 mod operator;
 mod output;
 mod plain;
+mod private_environment;
 mod process;
 pub mod random_tree;
 mod ready;

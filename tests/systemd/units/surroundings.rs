@@ -129,8 +129,9 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
         directory
             .write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
         let flags = ["--strict", "--accept=stop-does-not-last,start-reaches-below", variable, flag];
-        let output = directory
-            .client(&[&["units", "generate", "t.toml", "--systemd=252"], &flags[..]].concat());
+        let output = directory.client(
+            &[&["units", "generate", "t.toml", "--systemd=252", "--dry-run"], &flags[..]].concat(),
+        );
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
@@ -138,7 +139,7 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
     for (flag, mode) in [("--mode=auto", "native mode"), ("--plain", ", plain")] {
         let dangers = ["working-directory:", "secret-in-unit:", "harden-extras:"];
         let text = report(
-            "harden = 'strict'\nuser = 'nobody'\nenvironment.DB = '${env.DB_PASSWORD}'",
+            "harden = 'strict'\nuser = 'nobody'\nbefore_start = ['true', '${env.DB_PASSWORD}']",
             "--env=DB_PASSWORD=hunter22",
             flag,
         );

@@ -9,6 +9,7 @@ use super::summary::Report;
 use crate::tools::systemd::Rendered;
 use crate::tools::systemd::unit_dir::{UnitDir, describe_conflict};
 use crate::units::manifest::{self, File, Step, What};
+use crate::units::private_environment;
 use crate::util::report::{self, Code, Failure};
 
 /// Check that a directory's units match a tree
@@ -76,7 +77,8 @@ fn format_differences(dir: &Path, steps: &[Step], listed: bool) -> String {
             &format!("{}: {what}{}\n", dir.join(&step.name).display(), whose.unwrap_or_default());
     }
     let different = out.lines().count();
-    let units = steps.iter().filter(|step| step.what != What::Removed).count();
+    let is_unit = |step: &&Step| !private_environment::is_file(&step.name);
+    let units = steps.iter().filter(is_unit).filter(|step| step.what != What::Removed).count();
     let plural = if units == 1 { "" } else { "s" };
     match (different, listed) {
         (0, true) => out += &format!("{}: {units} unit{plural}, up to date\n", dir.display()),

@@ -8,6 +8,7 @@ use crate::tools::systemd::unit_dir::{UnitDir, describe_conflict};
 use crate::ui::diff::hunks;
 use crate::ui::style::Style;
 use crate::units::manifest::{self, File, Step, What};
+use crate::units::private_environment;
 use crate::util::report::{self, Code, Failure};
 
 /// Show what generating units would change in a directory
@@ -49,6 +50,9 @@ fn diff_file(dir: &Path, step: &Step, current: &str, file: Option<&File>, style:
     if current == wanted {
         let mode = file.map(|file| file.mode).unwrap_or_default();
         return out + &format!("# {path}: permissions become {mode:04o}\n");
+    }
+    if private_environment::is_file(&step.name) {
+        return out + &format!("# {path}: the private variables differ\n");
     }
     let from = if step.what == What::New { "/dev/null" } else { &path };
     let to = if step.what == What::Removed { "/dev/null" } else { &path };

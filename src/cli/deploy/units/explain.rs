@@ -170,7 +170,8 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
     let rendering = units::auto::as_chosen(&plan, &options, &chosen)
         .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
 
-    let rendered = rendering.units.into_iter().find(|unit| unit.name == file);
+    let rendered = rendering.units.iter().find(|unit| unit.name == file);
+    let rendered = rendered.map(|unit| units::private_environment::split(&plan, &options, unit).0);
     if rendered.is_none() {
         print_stderr(format_args!(
             "warning: the tree file {} no longer generates {file}",

@@ -7,7 +7,8 @@ use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::units::manifest;
+use crate::units::manifest::{self, File};
+use crate::units::private_environment;
 use crate::util::report::{self, Code, Failure};
 
 /// Generate systemd units from a tree
@@ -44,6 +45,26 @@ pub struct Args {
     pub(super) json: bool,
 }
 
+impl Args {
+    /// Fails if the units would be printed without the private environment files that they need.
+    pub(super) fn check_destination(&self, files: &[File]) -> Result<(), Failure> {
+        if self.output.is_some() || self.dry_run {
+            return Ok(());
+        }
+        let Some(file) = files.iter().find(|file| private_environment::is_file(&file.name)) else {
+            return Ok(());
+        };
+
+        let error = format!(
+            "cannot print the units: values from --env or ${{env.NAME}} go into the private file {}",
+            file.name
+        );
+        Err(Failure::usage(error).hint(
+            "add -o DIR to write all files, or --dry-run to see the units without the values",
+        ))
+    }
+}
+
 /// Runs `woodward units generate`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     if args.plain {
@@ -63,6 +84,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
 
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
+    args.check_destination(&files)?;
     let destination = if args.dry_run { None } else { args.output.as_ref() };
     let Some(dir) = destination else {
         if args.json {

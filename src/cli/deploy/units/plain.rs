@@ -57,10 +57,8 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Config, error).hint(hint));
     }
 
-    let mut files = manifest::files(plan, options, rendering);
-    for (file, unit) in files.iter_mut().zip(&rendering.units) {
-        file.text = plain::text::format(unit);
-    }
+    let files = manifest::plain_files(plan, options, rendering);
+    args.check_destination(&files)?;
 
     if let Some(dir) = &args.output
         && !args.dry_run

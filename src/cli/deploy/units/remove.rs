@@ -11,7 +11,7 @@ use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownersh
 use crate::tools::systemd::{claim, enablement};
 use crate::tree;
 use crate::tree::syntax::head;
-use crate::units::{Scope, manifest};
+use crate::units::{Scope, manifest, private_environment};
 use crate::util::report::{self, Code, Failure};
 
 /// Stop a tree and remove its units
@@ -58,7 +58,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     check_ownership(&dir, &steps, args.force)?;
     place.check_writable()?;
 
-    let names: Vec<&str> = owned.files.keys().map(String::as_str).collect();
+    let mut names: Vec<&str> = owned.files.keys().map(String::as_str).collect();
+    names.retain(|name| !private_environment::is_file(name));
     if manager.is_running() {
         let (there, gone): (Vec<&str>, Vec<&str>) =
             names.iter().copied().partition(|name| steps.iter().any(|step| step.name == *name));

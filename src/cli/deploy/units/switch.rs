@@ -16,6 +16,7 @@ use crate::tools::systemd::unit_dir::{UnitDir, file_error};
 use crate::tree::Files;
 use crate::tree::packaged::Packaged;
 use crate::units::Scope;
+use crate::units::private_environment;
 use crate::util::report::{Code, Failure};
 
 const UNIT_DIRECTORY: &str = "/usr/lib/systemd/system";
@@ -106,5 +107,5 @@ fn read_units(directory: &Path, names: &[String]) -> Result<UnitTexts, Failure> 
         let text = fs::read_to_string(&file).map_err(|error| file_error("read", &file, &error))?;
         Ok((name.clone(), text))
     };
-    names.iter().map(read).collect()
+    names.iter().map(read).collect::<Result<_, _>>().map(private_environment::join)
 }

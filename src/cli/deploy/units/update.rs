@@ -13,6 +13,7 @@ use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, enablement};
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
+use crate::units::private_environment;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::CollectMap;
 
@@ -49,8 +50,8 @@ impl Update {
         let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
         let steps = place.steps(&rendered.plan.tree.id, &files)?;
         let existing = steps.iter().filter(|step| step.what != What::New);
-        let mut old: UnitTexts =
-            existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect_map();
+        let texts = existing.map(|step| (step.name.clone(), place.read_text(&step.name)));
+        let mut old = private_environment::join(texts.collect_map());
 
         // Without files in this directory, the services may run from the units of a package or the
         // generator.
@@ -121,10 +122,12 @@ impl Update {
 
     /// Enables the new children, and removes the links of those that are gone.
     pub(super) fn link_children(&self, manager: &Manager) {
-        let new: UnitTexts =
-            self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect_map();
+        enablement::update(manager, &self.old, &self.new_texts(), Path::new(".."));
+    }
 
-        enablement::update(manager, &self.old, &new, Path::new(".."));
+    fn new_texts(&self) -> UnitTexts {
+        let texts = self.files.iter().map(|file| (file.name.clone(), file.text.clone()));
+        private_environment::join(texts.collect_map())
     }
 
     /// Returns the name of the unit that starts the tree.
@@ -172,7 +175,7 @@ impl Update {
         Request {
             scope: self.asked.scope(),
             old: self.old.clone(),
-            new: self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect_map(),
+            new: self.new_texts(),
             extent,
             pools: pools(&self.rendered.plan.tree),
             variables: self.variables.clone(),

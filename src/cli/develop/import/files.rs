@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use super::super::check::summary;
 use super::Obstacles;
 use crate::import::{self, Asked, Imported, crontab, procfile};
 use crate::tree::{self, Files};
-use crate::util::atomic_file::{self, Access, Staged};
+use crate::util::atomic_file::{self, Access, PRIVATE, Staged};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{self, Code, Failure};
 
@@ -247,15 +247,27 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
         )
         .hint("choose another --output, or use --force"));
     }
-    // The environment may contain passwords, so the file must not be world-readable.
-    let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };
-    write_atomically(output, text, mode)
+    write_tree(output, text)
         .map_err(|error| Failure::new(Code::Failed, cannot(&tree::describe_io_error(&error))))
+}
+
+/// Writes an imported tree so that other users cannot read it, because any of its values may be a
+/// password. An existing file keeps the access of its group, unless every user could read it.
+pub fn write_tree(output: &Path, text: &str) -> io::Result<()> {
+    let is_public = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o004 != 0;
+    if fs::metadata(output).is_ok_and(is_public) {
+        fs::set_permissions(output, fs::Permissions::from_mode(PRIVATE))?;
+        report::print_stderr(format_args!(
+            "{}: note: only the owner can read this file now, because it may contain secrets",
+            output.display()
+        ));
+    }
+    write_atomically(output, text, PRIVATE)
 }
 
 /// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing
 /// file keeps its owner and mode, and symbolic links to it stay valid.
-pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
+fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let open =
         |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
@@ -276,7 +288,6 @@ pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> 
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 

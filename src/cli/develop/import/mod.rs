@@ -10,7 +10,7 @@ use clap::Subcommand;
 
 use crate::util::report::{self, Code, Failure};
 
-pub(in crate::cli) use files::write_atomically;
+pub(in crate::cli) use files::write_tree;
 pub(in crate::cli) use obstacles::Obstacles;
 
 /// Convert supervisord, Procfile, Compose, cron or ACS files

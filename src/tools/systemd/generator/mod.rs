@@ -37,6 +37,7 @@ use crate::settings;
 use crate::tree::{self};
 use crate::units::forecast::Model;
 use crate::units::manifest;
+use crate::units::private_environment;
 use crate::units::{self, Mode, Options, Scope};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
@@ -234,7 +235,14 @@ fn generate_tree(
         return Err(format!("another tree already has the unit {}", twice.name));
     }
 
+    let (environments, files): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|file| private_environment::is_file(&file.name));
+    let environment_of = |unit: &str| {
+        let name = private_environment::file_name(unit);
+        environments.iter().find(|file| file.name == name).map(|file| file.text.clone())
+    };
     let units = files.into_iter().map(|file| GeneratedUnit {
+        environment: environment_of(&file.name),
         name: file.name,
         text: file.text,
         mode: file.mode,
@@ -256,6 +264,8 @@ struct GeneratedUnit {
     name: String,
     text: String,
     mode: u32,
+    /// The text of the unit's private environment file.
+    environment: Option<String>,
     wanted_by: Vec<String>,
     /// The lines that only the generator adds.
     drop_in: Option<String>,
@@ -268,6 +278,11 @@ impl GeneratedUnit {
         let mut options = fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(self.mode);
         options.open(dir.join(&self.name))?.write_all(self.text.as_bytes())?;
+
+        if let Some(text) = &self.environment {
+            let file = dir.join(private_environment::file_name(&self.name));
+            options.mode(PRIVATE).open(file)?.write_all(text.as_bytes())?;
+        }
 
         if let Some(text) = &self.drop_in {
             let directory = dir.join(format!("{}.d", self.name));

@@ -1,6 +1,7 @@
 //! What an alert adds about a native service: its last lines of output, and its runbook.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use super::nodes::arguments;
 use super::{Installed, Node};
@@ -8,8 +9,8 @@ use crate::record::format::printable;
 use crate::safe_path;
 use crate::tree::secrets_in_variable;
 use crate::tree::service::environment_file;
-use crate::units::Scope;
 use crate::units::read::Loaded;
+use crate::units::{Scope, private_environment};
 use crate::util::secrets::{hide, names_a_secret};
 
 /// The number of lines that are read, of which the messages of woodward's own helpers are left out.
@@ -51,8 +52,8 @@ impl Installed {
             .manager()
             .properties("FragmentPath", [unit.name.full.as_str()])
             .unwrap_or_default();
-        let file =
-            shown.first().and_then(|state| std::fs::metadata(state.get("FragmentPath")).ok());
+        let path = Path::new(shown.first().map_or("", |state| state.get("FragmentPath")));
+        let file = std::fs::metadata(path).ok();
         let is_private = file.is_none_or(|file| file.permissions().mode() & 0o004 == 0);
 
         let mut secrets = if is_private { arguments(unit, "ExecStart") } else { Vec::new() };
@@ -63,6 +64,13 @@ impl Installed {
                 secrets.push(value.to_owned());
             }
             secrets.extend(secrets_in_variable(name, value));
+        }
+
+        let own_name = path.file_name().unwrap_or_default().to_string_lossy();
+        let private_file = path.with_file_name(private_environment::file_name(&own_name));
+        let bytes = safe_path::read(&private_file).unwrap_or_default();
+        for (name, value) in private_environment::variables(&String::from_utf8_lossy(&bytes)) {
+            secrets.extend(secrets_in_variable(&name, &value));
         }
 
         for line in unit.all("X-Woodward", "EnvironmentFile") {

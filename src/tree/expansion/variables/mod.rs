@@ -107,6 +107,8 @@ pub struct Variables {
     /// shown.
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
+    /// The values in `environment` that the tree refers to.
+    pub(in crate::tree) used_values: BTreeSet<String>,
 
     // The expansion in progress.
     scopes: Vec<BTreeMap<String, VariableState>>,

@@ -199,7 +199,7 @@ impl Variables {
         datum
     }
 
-    /// Returns an environment variable, and records its use if it is a secret.
+    /// Returns an environment variable, and records its use.
     fn env(&mut self, name: &str) -> Option<String> {
         self.has_used_environment = true;
         self.files.note_variable(name);
@@ -207,6 +207,7 @@ impl Variables {
         if self.secrets.contains(name) || (is_secret_name(name) && may_be_secret(name, value)) {
             self.used_secrets.insert(name.to_owned());
         }
+        self.used_values.insert(value.clone());
         Some(value.clone())
     }
 

@@ -15,6 +15,7 @@ use crate::tree::service::environment_file;
 use crate::units::Scope;
 use crate::units::forecast::{Model, is_job};
 use crate::units::native::reserved_variables::PREFIX;
+use crate::units::private_environment;
 use crate::units::read::Loaded;
 use crate::util::report::Failure;
 use crate::util::sort::CollectMap;
@@ -78,7 +79,10 @@ fn files_of(unit: &Loaded, state: &UnitProperties) -> Vec<String> {
 
     let of_systemd =
         state.all("EnvironmentFiles").filter_map(|line| Some(line.rsplit_once(" (")?.0.to_owned()));
-    of_helper.chain(of_systemd.filter(|file| !file.contains("/woodward-units/"))).collect()
+    // The private file is compared as a part of the unit.
+    let is_generated =
+        |file: &String| file.contains("/woodward-units/") || private_environment::is_file(file);
+    of_helper.chain(of_systemd.filter(|file| !is_generated(file))).collect()
 }
 
 fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {

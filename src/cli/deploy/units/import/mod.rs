@@ -4,11 +4,9 @@
 mod host;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
-use crate::cli::develop::import::{Obstacles, write_atomically};
+use crate::cli::develop::import::{Obstacles, write_tree};
 use crate::tools::systemd::search_path::UnitSelection;
 use crate::tree::{self, Files};
 use crate::units::read::import::{self, Imported, UNWRITTEN};
@@ -59,7 +57,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     let obstacles = validate_tree(&imported)?;
     match &args.output {
-        Some(path) => write_tree(path, &imported).map_err(|error| {
+        Some(path) => write_tree(path, &imported.text).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot write {}: {error}", path.display()))
         })?,
         None => report::print(&imported.text),
@@ -72,24 +70,6 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         n => format!("{n} lines were not carried over"),
     };
     Ok(obstacles.finish_report(&summary, imported.left.is_empty()))
-}
-
-/// Writes the tree file. Values from environment files may be secret, so they never go into a
-/// world-readable file.
-fn write_tree(path: &Path, imported: &Imported) -> io::Result<()> {
-    if !imported.has_copied_values {
-        return write_atomically(path, &imported.text, 0o644);
-    }
-
-    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0)
-    {
-        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
-        print_stderr_raw(format_args!(
-            "{}: note: only the owner can read this file now, because it has values from environment files\n",
-            path.display()
-        ));
-    }
-    write_atomically(path, &imported.text, 0o600)
 }
 
 /// Validates the generated tree, so that an invalid one is never written. Placeholders for commands

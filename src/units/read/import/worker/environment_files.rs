@@ -8,6 +8,8 @@ use super::super::environment_file;
 use super::{Assignment, ServiceImporter};
 use crate::tree::describe_io_error;
 use crate::tree::service::environment_file::values_of;
+use crate::units::native::reserved_variables::PREFIX;
+use crate::units::private_environment;
 
 /// The environment files of one service.
 #[derive(Default)]
@@ -47,6 +49,9 @@ impl ServiceImporter<'_> {
                 Ok(path) if path.contains(['*', '?', '[']) => {
                     self.skip_line(line, "wildcards are not supported; list each file");
                 }
+                Ok(path) if private_environment::is_file(&path) => {
+                    self.copy_private_file(line, &path, &mut files);
+                }
                 Ok(path) if self.generated => self.add_optional_file(line, &path, &mut files),
                 Ok(path) => self.add_environment_file(line, &path, &mut files),
                 Err(why) => self.skip_line(line, why),
@@ -68,6 +73,17 @@ impl ServiceImporter<'_> {
             ));
         }
         files
+    }
+
+    /// Takes the values of a generated unit's private file, which is removed with the unit.
+    fn copy_private_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
+        let Some(Ok(bytes)) = self.manager.read_file.map(|read| read(path)) else {
+            self.skip_line(line, "cannot read this file, which has the values of the unit");
+            return;
+        };
+        for (name, value) in private_environment::variables(&String::from_utf8_lossy(&bytes)) {
+            files.under_systemd.insert(name.trim_start_matches(PREFIX).to_owned(), value);
+        }
     }
 
     fn add_environment_file(
