@@ -52,6 +52,8 @@ pub struct Engine {
     /// The incident to which the current decisions belong.
     pub(crate) current_incident: Incident,
     pub(crate) outputs: Vec<Output>,
+    /// The one-shots that wait for an earlier service. Some may have stopped waiting.
+    pub(crate) waiting_oneshots: std::collections::BTreeSet<ChildIndex>,
     /// Requests that several children answer together.
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// The unanswered [`Input::RemoveChild`] requests.
@@ -96,6 +98,7 @@ impl Default for Engine {
             runnable: VecDeque::new(),
             current_incident: Incident::default(),
             outputs: Vec::new(),
+            waiting_oneshots: Default::default(),
             shared_replies: HashMap::new(),
             removals: HashMap::new(),
             uses_joint_stops: false,
@@ -173,7 +176,10 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         let child = self.child_of_event(&event);
         match (event, child) {
-            (Event::Request { id, path, verb }, _) => self.handle_request(id, &path, verb),
+            (Event::Request { id, path, verb }, _) => {
+                self.handle_request(id, &path, verb);
+                self.review_waiting_oneshots();
+            }
             (Event::Tick, _) => self.fire_due_timers(),
             (event, Some(child_index)) => self.handle_outcome(event, child_index),
             (_, None) => self.stale_event_count += 1,

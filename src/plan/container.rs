@@ -26,6 +26,8 @@ pub const VERB: &str = "contain";
 pub const LIMIT: &str = "--limit=";
 /// The wrapper argument for a service that reports its own readiness.
 pub const SPEAKS: &str = "--speaks";
+/// The exit code of podman, docker and the wrapper when they could not start the container.
+pub(crate) const EXIT_NOT_STARTED: u8 = 125;
 /// The exit code of `contain --image` if the start would pull the image first.
 pub(crate) const IMAGE_NEEDS_PULL: u8 = 110;
 /// The exit code of `contain --image` if the start would fail.

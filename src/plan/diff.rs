@@ -421,6 +421,7 @@ impl ChangeList {
             manual,
             key: _,
             init,
+            failed_run,
             oneshot: _,
             job: _,
             retries_aside: _,
@@ -433,6 +434,9 @@ impl ChangeList {
         }
         self.compare_service_key(*manual != new.manual, "autostart");
         self.compare_service_key(*limit != new.limit, "limit");
+        if *failed_run != new.failed_run && *init == new.init && old.oneshot && new.oneshot {
+            self.push(true, "restart", Effect::Now);
+        }
         self.compare_service_key(ends.success != new.ends.success, "success_exit_status");
         self.compare_service_key(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
         self.compare_service_key(ends.force != new.ends.force, "restart_force_exit_status");

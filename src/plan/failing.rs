@@ -57,12 +57,3 @@ pub fn accounts(tree: &spec::Tree) -> Vec<(String, Vec<String>)> {
     walk(&tree.root, &tree.id, &mut accounts);
     accounts
 }
-
-/// Returns whether a service directly below this supervisor has a restart limit of its own.
-#[cfg(feature = "full")]
-pub(crate) fn has_own_limits(supervisor: &spec::Supervisor) -> bool {
-    let Children::List(children) = &supervisor.children else { return false };
-    children
-        .iter()
-        .any(|child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some()))
-}

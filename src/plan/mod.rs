@@ -79,6 +79,19 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns the paths of the one-shots that are parked when their command fails, because their
+    /// table does not ask for retries.
+    #[doc(hidden)]
+    pub fn oneshots_without_retries(&self) -> Vec<String> {
+        let children = outline::children_by_path(&self.tree);
+        let runs_once = |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.runs_once());
+        let paths = self.workers.iter().map(|worker| &worker.path);
+        paths
+            .filter(|path| children.get(*path).is_some_and(|child| runs_once(child)))
+            .cloned()
+            .collect()
+    }
+
     /// Returns whether `[failover]` has `failsafe`. Programs can build a [`Plan`] and a
     /// [`Failover`] only by listing all fields, so neither can gain one for it.
     #[cfg(feature = "full")]

@@ -31,7 +31,7 @@ impl Patience {
 /// counted.
 pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience> {
     if child.restart == Restart::Temporary
-        || matches!(&child.kind, Kind::Worker(worker) if worker.is_external())
+        || matches!(&child.kind, Kind::Worker(worker) if worker.is_external() || worker.runs_once())
     {
         return None;
     }

@@ -138,7 +138,7 @@ mod failing {
         tree::load(&file, &Options::default()).expect("the tree is valid").0
     }
 
-    const SHOP: &str = "id = \"shop\"\nstrategy = \"rest_for_one\"\n[[child]]\nid = \"db\"\ncommand = \"db\"\n\
+    const SHOP: &str = "id = \"shop\"\nstrategy = \"rest_for_one\"\nintensity = 5\n[[child]]\nid = \"db\"\ncommand = \"db\"\n\
         [[child]]\nid = \"workers\"\n[[child.child]]\nid = \"w${n}\"\neach.n = 4\ncommand = \"w\"\n";
 
     #[test]

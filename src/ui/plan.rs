@@ -530,6 +530,7 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &Group, at: usize, path
 
     let mut text = match group {
         _ if outline::is_temporary(child) => return "nothing".to_owned(),
+        _ if worker.runs_once() => return "nothing; it parks".to_owned(),
         _ if own_limit.is_none() && supervisor.intensity == 0 => {
             return format!("nothing; {path} gives up");
         }

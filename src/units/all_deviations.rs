@@ -114,6 +114,17 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
         },
     },
     PlanDeviation {
+        name: "oneshot-rules",
+        weight: Weight::Common,
+        means: "a one-shot without `restart` or `limit` is parked after any failure, even if its command has not run; a one-shot waits for an earlier service that has failed to start, also in a manual start",
+        paths: |plan| {
+            with_child(
+                plan,
+                |child| matches!(&child.kind, Kind::Worker(it) if it.oneshot && !it.job),
+            )
+        },
+    },
+    PlanDeviation {
         name: "sockets-while-down",
         weight: Weight::Common,
         means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",

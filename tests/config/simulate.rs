@@ -218,39 +218,3 @@ t/b
         "cannot show bb: the tree has no such path\nhint: did you mean t/b?",
     );
 }
-
-#[test]
-fn check_notes_a_shared_restart_limit_and_its_hint_works() {
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let file = dir.path().join("tree.toml");
-    let check = |text: &str| {
-        std::fs::write(&file, text).expect("a file can be written");
-        let output = woodward(&["check", "--strict", file.to_str().expect("a path of letters")]);
-        assert_eq!(output.status.code(), Some(0), "a remark is not a warning");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let children = "[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1\"\n";
-    let output = check(&format!("id = \"t\"\n{children}"));
-    let hint = output.split_once("the first [[child]]:\n").unwrap_or_else(|| panic!("{output}")).1;
-    assert!(
-        output.contains("note: if any service of t keeps crashing, t gives up after"),
-        "{output}"
-    );
-    assert!(!check(&format!("id = \"t\"\n{hint}{children}")).contains("note:"), "the hint works");
-    let exempt = "limit = { exhausted = \"park\" }\n";
-    assert!(check(&format!("id = \"t\"\n{children}{exempt}")).contains("note:"));
-    assert!(check(&format!("id = \"t\"\nintensity = 10\n{children}")).contains("note:"));
-    assert!(!check(&format!("id = \"t\"\nintensity = 10\n{children}{exempt}")).contains("note:"));
-    for (open, close) in
-        [("defaults = { stdin = \"null\"", " }"), ("defaults.stdin = \"null\"", "")]
-    {
-        let output = check(&format!("id = \"t\"\n{open}{close}\n{children}"));
-        let hint = output.split_once("`defaults`:\n").and_then(|(_, rest)| rest.lines().next());
-        let hint = hint.unwrap_or_else(|| panic!("{output}"));
-        let separator = if close.is_empty() { "\n" } else { ", " };
-        assert!(
-            !check(&format!("id = \"t\"\n{open}{separator}{hint}{close}\n{children}"))
-                .contains("note:")
-        );
-    }
-}

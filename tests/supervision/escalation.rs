@@ -157,7 +157,7 @@ fn plan_dry_runs_and_chaos_know_which_siblings_stay_down() {
 }
 
 #[test]
-fn simulate_and_check_follow_a_crash_loop_through_a_supervisor_with_a_dependency() {
+fn simulate_follows_a_crash_loop_through_a_supervisor_with_a_dependency() {
     let bed = Bed::new();
     let tree = "id = 't'\norder = 'dependencies'\nintensity = 1\nchild = [
         { id = 'db', command = 'true' },
@@ -167,6 +167,4 @@ fn simulate_and_check_follow_a_crash_loop_through_a_supervisor_with_a_dependency
 
     let simulation = bed.client_ok(&["simulate", "tree.toml", "--fault", "ccd*always"]);
     assert!(simulation.ends_with("the tree gave up; nothing is left running\n"), "{simulation}");
-    let check = bed.client_ok(&["check", "tree.toml"]);
-    assert!(check.contains("note: if t/db, for example, keeps crashing"), "{check}");
 }

@@ -26,6 +26,7 @@ mod evidence;
 mod excuses;
 mod exec;
 mod external;
+mod failures;
 mod health;
 mod health_actions;
 mod incidents;

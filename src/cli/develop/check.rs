@@ -10,16 +10,14 @@ use crate::daemon::capacity;
 use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker};
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 use crate::plan::container::Engine;
-use crate::plan::{Plan, WorkerPlan, failing, programs, site, together};
-use crate::record::format;
+use crate::plan::{Plan, WorkerPlan, programs, site, together};
 use crate::settings;
 use crate::tools::container;
 use crate::tree::{self, Options};
 use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::input::{self, limits};
 use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::hide;
-use crate::util::values::{encoding, pluralize};
+use crate::util::values::pluralize;
 
 /// Check tree files for errors
 #[derive(clap::Args)]
@@ -166,11 +164,10 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
 
     let summary = summary(&diagnostics);
-    let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
     let of_services = plan.iter().flat_map(|plan| {
         mount_notes(plan).into_iter().chain(unused_hook_note(plan)).chain(engine_note(plan))
     });
-    let note = note.into_iter().chain(of_services).reduce(|all, next| all + &next);
+    let note = of_services.reduce(|all, next| all + &next);
     match &plan {
         Some(plan) => {
             let mut services = pluralize(plan.workers.len() - tasks, "service");
@@ -306,76 +303,6 @@ fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
         allowed: None,
     })
 }
-
-/// Returns a note if one crashing service could stop a tree of several services. That is the
-/// default behavior, but it is seldom wanted. A failover group must give up in order to move to
-/// another node.
-pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
-    if plan.failover.is_some() || plan.pacemaker.is_some() {
-        return None;
-    }
-
-    let accounts = failing::accounts(&plan.tree);
-    let services = plan.workers.len();
-    let ends = |path: &String| failing::outcome(&plan.tree, std::slice::from_ref(path))?.tree_ended;
-    if services <= 1 {
-        return None;
-    }
-    let mut examined = accounts.iter().take(MAX_EXAMINED);
-    let (paths, after) = examined.find_map(|(_, paths)| Some((paths, ends(&paths[0])?)))?;
-
-    // The note speaks of all services only if the crash loop of each has been played.
-    let can_play_all = paths.len() == services && services <= MAX_EXAMINED;
-    let times: Option<Vec<_>> = if can_play_all { paths.iter().map(ends).collect() } else { None };
-    let (subject, after) = match times.and_then(|times| times.into_iter().max()) {
-        Some(longest) => (
-            format!("any service of {}", plan.tree.id),
-            format!("at most {}", format::about(longest)),
-        ),
-        None if paths.len() > 1 || accounts.len() > 1 => {
-            (format!("{}, for example,", paths[0]), format::about(after))
-        }
-        None => (paths[0].clone(), format::about(after)),
-    };
-
-    let text = input::peek(file, limits::FILE_SIZE.max)
-        .and_then(|bytes| encoding::decode(&bytes).ok())
-        .unwrap_or_default();
-    let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
-    let has_defaults = text.lines().any(heads);
-
-    let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
-    // A tree that sets its own limit and exempts some services from it has chosen which ones may
-    // stop it.
-    if failing::has_own_limits(&plan.tree.root)
-        && root.clone().any(|line| line.starts_with("intensity"))
-    {
-        return None;
-    }
-
-    // TOML does not allow a header for a table that the root has already defined inline or with
-    // dotted keys.
-    let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
-    let place = if has_defaults {
-        "this line below [defaults]:\n"
-    } else if after_name.clone().any(|rest| rest.starts_with('=')) {
-        "this entry inside the braces of `defaults`:\n"
-    } else if after_name.any(|rest| rest.starts_with('.')) {
-        "this line next to the other keys of `defaults`:\ndefaults."
-    } else {
-        "these lines above the first [[child]]:\n[defaults]\n"
-    };
-
-    Some(format!(
-        "note: if {subject} keeps crashing, {} gives up after {after} and the whole tree stops\n\
-         hint: to keep the other services running, add {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",
-        plan.tree.id
-    ))
-}
-
-/// The maximum number of restart budgets, and of services in one, that [`escalation_note`]
-/// examines.
-const MAX_EXAMINED: usize = 8;
 
 /// Counts the diagnostics in words, such as `2 errors, 1 warning`.
 pub fn summary(diagnostics: &[Diagnostic]) -> String {

@@ -597,6 +597,9 @@ impl Engine {
         self.child[child_index].desired = DesiredState::Up;
         self.cancel_timer(child_index);
         self.set_state(child_index, ChildStatus::Waiting);
+        // An unfinished step holds back only first starts. A waiting child is in no counter of its
+        // supervisor that depends on this.
+        self.child[child_index].was_ready = false;
     }
 
     pub(super) fn mark_children_dirty(&mut self, node_index: NodeIndex) {

@@ -16,6 +16,7 @@ use crate::interface::event::{Gen, PathId};
 use crate::interface::fact::{ByApply, Incident, What};
 use crate::interface::spec::Strategy;
 use crate::ordering::listed::Op;
+use crate::ordering::progress::Attempts;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::plan::SupervisorSpec;
@@ -296,7 +297,12 @@ impl Engine {
             .relies_on(self.child[child_index].path)
             .into_iter()
             .filter_map(|id| self.paths[id].child);
+        let is_stuck_in_list = || {
+            self.step_before(child_index).or_else(|| self.service_before(child_index)).is_some()
+                && self.find_progress(vec![self.child[child_index].path], Attempts::All).is_none()
+        };
         is_down(child_index)
+            || self.child[child_index].state == ChildStatus::Waiting && is_stuck_in_list()
             || self.child[child_index].is_held_back() && self.stays_down_without(child_index, None)
             || self.child[child_index].state == ChildStatus::Waiting
                 && needed.any(|other| self.child[other].node == node && is_down(other))
@@ -365,9 +371,16 @@ impl Engine {
                 continue;
             }
             let is_early = self.await_turn_in_apply(child_index);
-            if is_early || self.roll_guards.contains(&generation) {
+            let is_behind_step = !is_early
+                && self
+                    .step_above(child_index)
+                    .is_some_and(|it| self.is_unfinished(self.child[it].path));
+            if is_behind_step {
+                roll.token = None;
+            }
+            if is_early || is_behind_step || self.roll_guards.contains(&generation) {
                 roll.remaining.push_front((child_index, generation));
-                roll.guarded = (!is_early).then_some(generation);
+                roll.guarded = (!is_early && !is_behind_step).then_some(generation);
                 self.nodes[node_index].roll = Some(roll);
                 return false;
             }

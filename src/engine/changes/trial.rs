@@ -270,10 +270,13 @@ impl Engine {
     }
 
     /// Parks a child that failed its trial. It is retried only if its own `limit` has a
-    /// `retry_after`.
+    /// `retry_after`, and never after the failed run of a one-shot that runs once.
     pub(crate) fn fail_trial(&mut self, child_index: ChildIndex) {
         if self.has_second_try(child_index) {
             return self.await_second_try(child_index);
+        }
+        if self.has_failed_its_only_run(child_index) {
+            return self.park(child_index, None);
         }
 
         let retry_after =

@@ -88,7 +88,9 @@ impl Engine {
     /// starts it if `would_restart` is set.
     fn handle_exit_while_held(&mut self, child_index: ChildIndex, would_restart: bool) {
         self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Held));
-        if self.is_dropped_when_down(child_index) && !would_restart {
+        if would_restart && self.has_failed_its_only_run(child_index) {
+            self.park_while_held(child_index);
+        } else if self.is_dropped_when_down(child_index) && !would_restart {
             self.drop_child(child_index);
         } else {
             self.child[child_index].desired =
@@ -101,7 +103,8 @@ impl Engine {
         self.child[child_index].desired = DesiredState::Down;
         self.set_state(child_index, ChildStatus::Down);
         let shuts_down = self.triggers_auto_shutdown(node_index, child_index);
-        if shuts_down {
+        let failed = if shuts_down { self.failed_significant_child(node_index) } else { None };
+        if shuts_down && failed.is_none() {
             self.record_fact(child_index, What::AutoShutdown);
         }
         let path = self.child[child_index].path;
@@ -111,7 +114,10 @@ impl Engine {
             self.set_drop_reason(path, Reason::Crash);
         }
         if !tree_ends && shuts_down {
-            self.stop_supervisor(node_index, Reason::Shutdown);
+            match failed {
+                Some(failed) => self.give_up_on_parked(node_index, failed),
+                None => self.stop_supervisor(node_index, Reason::Shutdown),
+            }
         }
     }
 
@@ -146,7 +152,9 @@ impl Engine {
 
     /// Handles the retry message that follows a failed restart.
     pub(crate) fn retry_failed_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
-        if self.is_held(child_index) {
+        if self.is_held(child_index) && self.has_failed_its_only_run(child_index) {
+            self.park_while_held(child_index);
+        } else if self.is_held(child_index) {
             self.set_state(child_index, ChildStatus::Down);
         } else if self.is_init_step(child_index) {
             self.park(child_index, None);
@@ -168,7 +176,7 @@ impl Engine {
             ChildStatus::Pending { until: None } => {
                 self.retry_failed_start(node_index, child_index)
             }
-            ChildStatus::Parked if !self.is_held(child_index) => self.unpark(child_index),
+            ChildStatus::Parked if !self.is_held(child_index) => self.retry_parked(child_index),
             _ => {}
         }
     }
@@ -176,6 +184,10 @@ impl Engine {
     /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded
     /// limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if self.has_failed_its_only_run(child_index) {
+            return self.handle_failed_run(child_index);
+        }
+
         let is_excused = self.is_exit_excused(child_index);
         if self.restart_if_blameless(child_index)
             || (!is_excused && self.postpone_verdict(node_index, child_index))
@@ -303,7 +315,7 @@ impl Engine {
 
     /// Gives up as OTP does: the restart that exceeded the limit is skipped, the remaining children
     /// stop, and the supervisor exits.
-    fn give_up(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+    pub(super) fn give_up(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         if !self.child[child_index].state.is_live()
             || matches!(self.child[child_index].state, ChildStatus::Ended { .. })
         {
@@ -537,14 +549,52 @@ impl Engine {
         }
 
         if self.triggers_auto_shutdown(node_index, child_index) {
-            self.record_fact(child_index, What::AutoShutdown);
-            self.stop_supervisor(node_index, Reason::Shutdown);
+            match self.failed_significant_child(node_index) {
+                Some(failed) => self.give_up_on_parked(node_index, failed),
+                None => {
+                    self.record_fact(child_index, What::AutoShutdown);
+                    self.stop_supervisor(node_index, Reason::Shutdown);
+                }
+            }
         }
         self.wake(node_index);
     }
 
-    /// Starts a parked child without counting a restart, and clears its restart window and backoff.
-    pub(crate) fn unpark(&mut self, child_index: ChildIndex) {
+    /// Returns a significant child that is parked, which makes an automatic shutdown a failure. As
+    /// in OTP, every exit of a temporary child is expected.
+    fn failed_significant_child(&self, node_index: NodeIndex) -> Option<ChildIndex> {
+        self.children(node_index).find(|&child_index| {
+            let child = &self.child[child_index];
+            child.summary.significant
+                && child.state == ChildStatus::Parked
+                && !child.is_temporary()
+                && !self.paths[child.path].is_stopped()
+                && !self.is_on_trial(child_index)
+        })
+    }
+
+    /// Gives up because of a parked child, which the supervisor's next incarnation starts again.
+    fn give_up_on_parked(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = None);
+        self.cancel_timer(child_index);
+        self.give_up(node_index, child_index);
+    }
+
+    /// Starts a parked child together with its restart group, which the crash that parked it has
+    /// left running.
+    pub(crate) fn retry_parked(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        let group = self.restart_group_of(node_index, child_index);
+        if group.len() == 1 {
+            return self.unpark(child_index);
+        }
+
+        self.end_parking(child_index);
+        self.begin_group_restart(node_index, child_index, &group, true);
+    }
+
+    /// Lets a parked child wait for its start, and clears its restart window and backoff.
+    fn end_parking(&mut self, child_index: ChildIndex) {
         let path = self.child[child_index].path;
         self.paths.stick(path, |sticky| sticky.parked = None);
         self.cancel_timer(child_index);
@@ -553,6 +603,11 @@ impl Engine {
         }
         self.reset_backoff(child_index);
         self.set_state(child_index, ChildStatus::Waiting);
+    }
+
+    /// Starts a parked child alone, without counting a restart.
+    pub(crate) fn unpark(&mut self, child_index: ChildIndex) {
+        self.end_parking(child_index);
         self.bring_up(child_index);
         let node_index = self.child[child_index].node;
         if !self.nodes[node_index].by_dependencies() {
@@ -616,7 +671,7 @@ impl Engine {
             .filter(overdue)
             .collect();
         for child_index in parked {
-            self.unpark(child_index);
+            self.retry_parked(child_index);
         }
 
         if !self.nodes[node_index].by_dependencies() && !down.is_empty() {

@@ -5,7 +5,7 @@
 //! * The child exited, and its restart type does not restart it.
 //! * Its start failed and is not retried.
 //! * Its exit status prevents a restart, or its restart limit parks it.
-//! * It is a one-shot that has finished.
+//! * It is a one-shot that has finished, or has [failed its only run](super::failed_run).
 //! * It is temporary and was stopped with its restart group.
 //!
 //! All of these lead to [`Engine::handle_final_exit`], where `essential` ends a tree. The tree

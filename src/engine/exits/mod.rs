@@ -3,7 +3,8 @@
 pub mod account;
 pub(super) mod blame;
 pub(super) mod decide;
-pub(super) mod final_exit;
+mod failed_run;
+mod final_exit;
 pub(super) mod outcome;
 pub(super) mod restart;
 mod suspects;

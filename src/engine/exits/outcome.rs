@@ -304,7 +304,7 @@ impl Engine {
         if why == FailedStart::Error
             && self.child[child_index]
                 .worker()
-                .is_some_and(|worker| worker.essential || worker.init)
+                .is_some_and(|worker| worker.essential || worker.init || worker.runs_once())
         {
             self.child[child_index].extensions().unexecuted = self.child[child_index].generation;
         }
@@ -357,6 +357,7 @@ impl Engine {
             && self.nodes[node_index].sup.initial_start == InitialStart::Fail
             && !self.is_external(child_index)
         {
+            self.park_for_next_incarnation(child_index);
             self.set_state(child_index, ChildStatus::Down);
             self.nodes[node_index].culprit = Some(child_index);
             self.stop_supervisor(node_index, Reason::FailedStart);
@@ -373,7 +374,7 @@ impl Engine {
             let path = self.child[child_index].path;
             self.handle_final_exit(child_index);
             self.set_drop_reason(path, Reason::FailedStart);
-        } else if self.is_held(child_index) {
+        } else if self.is_held(child_index) && !self.has_failed_its_only_run(child_index) {
             self.set_state(child_index, ChildStatus::Down);
         } else {
             self.queue_retry(child_index);

@@ -57,7 +57,7 @@ pub(crate) fn exit_reason(exit: Exit, ends: &Ends, asked: bool, killed: bool) ->
 }
 
 impl Status {
-    fn matches(self, exit: Exit) -> bool {
+    pub(super) fn matches(self, exit: Exit) -> bool {
         match (self, exit) {
             (Status::Code(a), Exit::Code(b)) | (Status::Signal(a), Exit::Signal(b)) => a == b,
             _ => false,

@@ -185,7 +185,8 @@ impl Engine {
     pub fn is_retried_uncounted(&self, id: PathId) -> bool {
         let Some(child_index) = self.paths[id].child else { return false };
         let child = &self.child[child_index];
-        if child.is_temporary() || child.summary.job || self.is_held(child_index) {
+        let runs_once = child.worker().is_some_and(|worker| worker.runs_once());
+        if child.is_temporary() || child.summary.job || runs_once || self.is_held(child_index) {
             return false;
         }
 

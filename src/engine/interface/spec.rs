@@ -305,6 +305,8 @@ pub struct Worker {
     /// The one-shot is an init step. It is not retried, and its failure stops the tree with its
     /// exit status.
     pub init: bool,
+    /// What follows when the command of a one-shot has run and failed.
+    pub failed_run: FailedRun,
     /// The supervisor does not wait for the retries of a failed start before it counts as ready.
     pub retries_aside: bool,
     /// When the worker counts as ready.
@@ -331,7 +333,27 @@ pub struct Worker {
     pub optional_after: Vec<Box<str>>,
 }
 
+/// *Beyond OTP*: what follows when the command of a one-shot has run and failed. A command that
+/// could not be executed has changed nothing, so its start is retried as usual. So is an exit
+/// status in [`Ends::force`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum FailedRun {
+    /// The restart type decides, as after any failed start.
+    #[default]
+    Retry,
+    /// The one-shot is parked until an operator or an apply starts it.
+    Park,
+    /// Like `Park`, but a tree that is still starting gives up.
+    GiveUp,
+}
+
 impl Worker {
+    /// Returns whether this is a one-shot whose failed run is not repeated, although its restart
+    /// type would repeat it.
+    pub fn runs_once(&self) -> bool {
+        self.failed_run != FailedRun::Retry
+    }
+
     /// Returns the settings of an *external* worker, which stands for a service that runs
     /// elsewhere.
     ///

@@ -259,7 +259,10 @@ impl Engine {
             // A dependency that is about to stop still looks up, so naming it would explain
             // nothing.
             let wait = self.wait_of(child_index).filter(|wait| wait.outage != Outage::Leaving);
-            let blocker = wait.map(|wait| wait.cause).or_else(|| self.step_before(child_index));
+            let blocker = wait
+                .map(|wait| wait.cause)
+                .or_else(|| self.step_before(child_index))
+                .or_else(|| self.service_before(child_index));
             blocker
                 .map(|blocker| self.child[blocker].path)
                 .or_else(|| self.awaited_in_row(child_index))

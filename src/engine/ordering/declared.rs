@@ -293,7 +293,8 @@ impl Engine {
             return false;
         }
         let Some(wait) = self.wait_of(child_index) else {
-            let is_early = self.await_turn_in_apply(child_index);
+            let is_early =
+                self.await_turn_in_apply(child_index) || self.inherited_step(child_index).is_some();
             if is_early {
                 self.child[child_index].extensions().is_held_back = true;
                 self.mark_dirty(child_index);

@@ -11,6 +11,7 @@
 //! * An operation waits for readiness only if it has another child to start.
 //! * Unrelated work can pass an operation that is held up: see [`super::overlap`].
 //! * A one-shot that must succeed holds back the children after it: see [`super::steps`].
+//! * A one-shot waits for the services before it: see [`super::oneshots`].
 //!
 //! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked
 //! to stop at once. Added children can stop [together](Engine::stops_jointly) in the same way.
@@ -302,6 +303,7 @@ impl Engine {
             ChildStatus::Waiting if self.may_start(child_index) => {
                 if self.hold_back(child_index)
                     || self.step_before(child_index).is_some()
+                    || self.await_earlier_services(child_index)
                     || self.await_first_attempts(child_index)
                 {
                     self.pop_start(node_index, at);

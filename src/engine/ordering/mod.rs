@@ -4,6 +4,7 @@ pub(super) mod declared;
 pub(super) mod dependencies;
 pub(super) mod followers;
 pub(super) mod listed;
+mod oneshots;
 pub(super) mod optional;
 mod overlap;
 pub(super) mod progress;

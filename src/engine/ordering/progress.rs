@@ -106,6 +106,7 @@ impl Engine {
                     into.extend(
                         self.busy_children(child.node)
                             .chain(self.step_before(child_index))
+                            .chain(self.service_before(child_index))
                             .map(path_of),
                     );
                     into.extend(self.awaited_in_apply(child_index));

@@ -185,7 +185,8 @@ pub(crate) struct Child {
     /// In dependency order, the child is marked to stop.
     pub mark: bool,
     /// The child has been ready at least once in this incarnation of its supervisor, or the
-    /// supervisor has stopped waiting for that because a dependency is down.
+    /// supervisor has stopped waiting for that because a dependency is down. The start that an
+    /// apply makes is a first start again.
     pub was_ready: bool,
     pub timer: TimerId,
     /// When `timer` expires.
@@ -477,6 +478,7 @@ impl Engine {
             self.note_lost_dependency(child_index);
         }
         self.note_state_for_apply(child_index);
+        self.review_waiting_oneshots();
     }
 
     /// Puts a new child at the end of the start order.

@@ -63,10 +63,7 @@ impl Engine {
 
     fn impact_of_restart(&self, child_index: ChildIndex, only: bool) -> Impact {
         let child = &self.child[child_index];
-        // A parked child is only started.
-        let is_alone = only || child.state == ChildStatus::Parked;
-        let group =
-            if is_alone { Vec::new() } else { self.restart_group_of(child.node, child_index) };
+        let group = if only { Vec::new() } else { self.restart_group_of(child.node, child_index) };
         let group =
             group.into_iter().filter(|&other| other != child_index && !self.sits_out(other));
 

@@ -453,7 +453,14 @@ impl Engine {
                     self.child[child_index].incident = self.current_incident;
                     self.record_fact(child_index, What::StartedByHand);
                     self.add_operator_start(child_index, id);
-                    self.unpark(child_index);
+                    if only {
+                        self.unpark(child_index);
+                    } else {
+                        let group = self.restart_group_of(node_index, child_index);
+                        self.tolerate_outages_with(child_index, &group);
+                        self.put_group_on_trial(child_index, &group);
+                        self.retry_parked(child_index);
+                    }
                     None
                 }
                 _ => {

@@ -18,6 +18,8 @@ mod essential;
 mod extended;
 #[path = "rules/external.rs"]
 mod external;
+#[path = "rules/failures.rs"]
+mod failures;
 #[path = "rules/followers.rs"]
 mod followers;
 #[path = "rules/manual.rs"]
@@ -654,7 +656,8 @@ fn exceeding_a_per_child_limit_parks_only_that_child() {
          b exit 0 => start a, start b
          a exit 1 => limit a, parked a 3000
          at 2999 =>
-         at 3000 => start a
+         at 3000 => ask b 5000
+         b exit 0 => start a, start b
          a exit 1 => restart a 1, ask b 5000",
     );
 }

@@ -25,7 +25,7 @@ mod read;
 
 use crate::interface::event::{Event, Exit, FailedStart, Reason, Verb};
 use crate::interface::spec::{
-    AutoShutdown, Child, Children, Exhausted, Kind, Restart, Shutdown, Status, Strategy,
+    AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, Status, Strategy,
     Supervisor, Tree, Worker,
 };
 use crate::{Effect, Engine, Input, Time};
@@ -301,6 +301,8 @@ fn worker_keys(worker: &Worker) -> String {
         (worker.oneshot, " oneshot"),
         (worker.job, " job"),
         (worker.init, " init"),
+        (worker.failed_run == FailedRun::Park, " failure_parks"),
+        (worker.failed_run == FailedRun::GiveUp, " failure_gives_up"),
         (worker.retries_aside, " retries_aside"),
         (worker.essential, " essential"),
         (worker.ready.probe, " probe"),

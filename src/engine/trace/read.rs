@@ -6,8 +6,8 @@ use super::{
 };
 use crate::interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::interface::spec::{
-    Backoff, Child, Children, Ends, InitialStart, Kind, Limit, Order, Ready, Restart, Shutdown,
-    Status, Strategy, Supervisor, Tree, Worker,
+    Backoff, Child, Children, Ends, FailedRun, InitialStart, Kind, Limit, Order, Ready, Restart,
+    Shutdown, Status, Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::collections::HashMap;
@@ -358,6 +358,11 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         oneshot: keys.flag("oneshot"),
         job: keys.flag("job"),
         init: keys.flag("init"),
+        failed_run: match (keys.flag("failure_parks"), keys.flag("failure_gives_up")) {
+            (_, true) => FailedRun::GiveUp,
+            (true, false) => FailedRun::Park,
+            (false, false) => FailedRun::Retry,
+        },
         retries_aside: keys.flag("retries_aside"),
         ready: Ready {
             probe: keys.flag("probe"),

@@ -79,6 +79,8 @@ pub(crate) struct ChildState {
     pub overdue_from: Option<Time>,
     /// Whether its restart type is `temporary`. Only its own daemon knows this.
     pub is_temporary: bool,
+    /// The service without `ready` that a parked one-shot follows. Only its own daemon knows this.
+    pub unprobed_predecessor: Option<Box<str>>,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
     pub is_outdated: bool,
     /// Whether the service was parked while no apply had it on trial. Only its own daemon knows
@@ -220,6 +222,7 @@ impl ChildState {
             protection: None,
             overdue_from: None,
             is_temporary: false,
+            unprobed_predecessor: None,
             is_outdated: false,
             is_parked_without_trial: false,
             is_on_trial: false,

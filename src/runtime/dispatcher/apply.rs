@@ -57,7 +57,7 @@ impl Dispatcher {
             overrides,
             purpose,
             skips_trials,
-            already_run,
+            mut already_run,
             not_run,
             expected,
             revision,
@@ -145,6 +145,15 @@ impl Dispatcher {
         self.configuration.applied.store(Arc::new(applied));
 
         self.requests.requester = Some(who);
+        if purpose == Purpose::Undo {
+            // These would go on waiting, and hold back the services that the undo has to restore.
+            let never_ran = |path: &&String| {
+                self.engine
+                    .find(path)
+                    .is_some_and(|id| self.engine.awaits_service_after_success(id))
+            };
+            already_run.extend(plan.workers.iter().map(|it| &it.path).filter(never_ran).cloned());
+        }
         let trials = expected_trials(&plan, is_new, not_run, already_run);
 
         self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });

@@ -252,6 +252,12 @@ impl Annotations {
             cause: cause.map(Box::new),
             entered: Some(row.since),
             is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
+            unprobed_predecessor: match state {
+                State::Parked => {
+                    engine.unprobed_predecessor(row.path).map(|id| engine.path(id).into())
+                }
+                _ => None,
+            },
             is_parked_without_trial: state == State::Parked
                 && worker.is_some()
                 && external.is_none()

@@ -51,7 +51,7 @@ use nix::sys::signal::Signal;
 
 use crate::os::process::container::{Wrapped, wrapped_by};
 use crate::os::sidecar::{self, Side};
-use crate::plan::container::{Engine, name_of, own_words};
+use crate::plan::container::{EXIT_NOT_STARTED, Engine, name_of, own_words};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities;
@@ -67,8 +67,6 @@ const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a runtime command is tried. podman may need several attempts for a container whose
 /// monitor was killed.
 const MAX_ATTEMPTS: u32 = 20;
-/// The exit code of podman and docker when they could not start the container.
-const EXIT_NOT_STARTED: u8 = 125;
 /// The container label that identifies the service that owns the container.
 const OWNER_LABEL: &str = "woodward";
 /// The container label that holds [`START_ID`]. The name is not enough to recognize the container

@@ -17,6 +17,7 @@ use crate::tree::checks::advice::Programs;
 use crate::tree::checks::{advice, rules};
 use crate::tree::named_files::Mention;
 use crate::tree::service::environment::{EnvironmentKeys, Environments};
+use crate::tree::service::failures::{self, Role};
 use crate::tree::service::{sockets, worker};
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
@@ -81,6 +82,11 @@ pub struct Level {
     pub environments: Rc<Vec<EnvironmentKeys>>,
     /// Whether `semantics = "otp"` is in effect.
     pub otp: bool,
+    /// Whether a service without `limit` counts toward its supervisor's restart limit, because the
+    /// tree or a supervisor above it relies on escalation.
+    pub escalates: bool,
+    /// The role of the tree, on which the effect of a failed one-shot depends.
+    pub role: Role,
 }
 
 /// A planned child, with the positions that diagnostics about siblings need.
@@ -202,6 +208,7 @@ impl Reader {
         }
         Rc::make_mut(&mut inner.environments).push(EnvironmentKeys::from_table(written));
         inner.otp = settings.keyword("semantics").map_or(level.otp, |word| word == "otp");
+        inner.escalates |= failures::declares_escalation(settings);
         let path = level.path.clone();
         self.supervisors
             .push(SupervisorPlan { path: path.clone(), description: settings.text("description") });

@@ -254,7 +254,9 @@ pub const INHERITED: &[Key] = &[
         "limit",
         Kind::Table(&[LIMIT]),
         "",
-        "A restart limit for this service alone, used instead of the supervisor's.",
+        "A restart limit for this service alone. Default: it is parked after more than 5 restarts in 10m and retried \
+         each minute, unless it is essential or significant, the tree has [failover], or a supervisor above it sets \
+         intensity, period or exhausted.",
     )
     .exported()
     .means(Apply::Now, Unit::Allowed, Container::OnHost),

@@ -20,7 +20,7 @@ pub const SUPERVISOR: &[Key] = &[
         "intensity",
         Kind::Integer(0, 1_000_000),
         "5",
-        "Restart limit: the supervisor gives up after more than this many restarts within period.",
+        "Restart limit: the supervisor gives up after more than this many restarts within period. If it is set, the services below it without `limit` count toward their supervisor's limit.",
     ).exported().proved(),
     key("period", Kind::Seconds, "10m", "The time window in which restarts are counted, in whole seconds.").exported().proved(),
     key(

@@ -11,6 +11,7 @@ pub(super) mod environment;
 pub(crate) mod environment_file;
 mod environment_layers;
 pub(super) mod external;
+pub(super) mod failures;
 pub(super) mod health;
 pub(super) mod http_options;
 mod mount;

@@ -13,6 +13,7 @@ use super::credentials;
 use super::directory::ServiceDirectory;
 use super::environment::{Environment, EnvironmentKeys, Selection};
 use super::external;
+use super::failures;
 use super::health;
 use super::mount;
 use super::resources::{self, Resources};
@@ -144,7 +145,10 @@ pub fn worker(
     let named = read_siblings(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
 
-    let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
+    let plan = &reader.workers[key.0 as usize];
+    let mut child = specification(id, own, &settings, level.otp, key, plan);
+    failures::complete(&mut child, own, &settings, level, plan);
+    failures::advise(&mut reader.vars.report, &child, own, &path);
     if mode != Mode::Template {
         reader.mount_keys.add(key.0 as usize, &settings);
     }
@@ -264,7 +268,8 @@ fn specification(
             // Under supervisord, a priority only orders the first attempts.
             retries_aside: plan.supervisord.is_some(),
             ready: if oneshot { spec::Ready::default() } else { ready(settings, probe) },
-            limit: settings.table("limit").filter(|_| !job).map(|table| limit(table, otp)),
+            limit: None,
+            failed_run: spec::FailedRun::Retry,
             ends: spec::Ends {
                 success: statuses(settings, "success_exit_status"),
                 prevent: statuses(settings, "restart_prevent_exit_status"),
@@ -632,20 +637,6 @@ fn ready(settings: &DecodedTable, probe: bool) -> spec::Ready {
     };
     let settle = table.and_then(|table| table.duration("settle")).unwrap_or_default();
     spec::Ready { probe, within, settle }
-}
-
-fn limit(table: &DecodedTable, otp: bool) -> spec::Limit {
-    let (intensity, period) = supervisor::limit_defaults(otp);
-    spec::Limit {
-        intensity: table.integer("intensity").unwrap_or(intensity),
-        period: table.duration("period").map_or(period, supervisor::seconds),
-        exhausted: match table.keyword("exhausted") {
-            Some("escalate") => spec::Exhausted::Escalate,
-            _ => spec::Exhausted::Park,
-        },
-        retry_after: table.duration("retry_after"),
-        min_uptime: table.duration("min_uptime"),
-    }
 }
 
 fn statuses(settings: &DecodedTable, key: &str) -> Vec<Status> {

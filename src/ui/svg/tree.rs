@@ -256,7 +256,8 @@ fn describe_service(child: &Child, is_template: bool) -> String {
         (child.significant, "significant"),
         (worker.manual && !worker.job, "manual start"),
     ];
-    let limit = if worker.is_external() { None } else { worker.limit.as_ref() };
+    let limit =
+        if worker.is_external() || worker.runs_once() { None } else { worker.limit.as_ref() };
     let limit = limit.map(|limit| match limit.min_uptime {
         Some(_) => format!("up to {} failed starts", limit.intensity),
         None => describe_limit(limit.intensity, limit.period, limit.exhausted),

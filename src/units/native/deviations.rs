@@ -56,7 +56,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             let siblings = layout.unit_names(layout.also_restarts(at));
             if !siblings.is_empty() && parks_at_own_limit(layout, at) {
                 let text = format!(
-                    "the crash that parks this service also restarts {siblings} one last time"
+                    "the crash that parks this service also restarts {siblings} one last time, and its retries do not"
                 );
                 report(Deviation::ParkingRestartsTheGroup, text);
             }
@@ -150,10 +150,5 @@ pub(super) fn can_be_parked(layout: &Layout<'_>, at: NodeIndex) -> bool {
 
 /// Returns whether a node is parked when it exceeds its own restart limit.
 fn parks_at_own_limit(layout: &Layout<'_>, at: NodeIndex) -> bool {
-    match layout.nodes[at].kind {
-        NodeKind::Supervisor(_) => false,
-        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
-            worker.limit.as_ref().is_some_and(|limit| limit.exhausted == Exhausted::Park)
-        }
-    }
+    layout.nodes[at].limit().is_some_and(|limit| limit.exhausted == Exhausted::Park)
 }

@@ -220,14 +220,35 @@ fn terms(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor) -> Terms {
 
 /// Returns a child's backoff, or `None` if it has no delay or is never restarted.
 pub fn backoff<'p>(node: &Node<'p>) -> Option<&'p Backoff> {
-    let child = node.child.filter(|child| child.restart != Restart::Temporary)?;
+    let child =
+        node.child.filter(|child| child.restart != Restart::Temporary && !node.runs_once())?;
     child.backoff.as_ref().filter(|backoff| !backoff.first.min(backoff.max).is_zero())
 }
 
+/// The limit that stands for a one-shot whose failed run is not repeated. `Restart=no` would also
+/// keep it from running with its restart group.
+const NO_RETRY: Limit = Limit {
+    intensity: 0,
+    period: 1,
+    exhausted: Exhausted::Park,
+    retry_after: None,
+    min_uptime: None,
+};
+
 impl Node<'_> {
+    /// Returns whether this is a one-shot whose failed run is not repeated.
+    pub fn runs_once(&self) -> bool {
+        matches!(self.kind, NodeKind::Worker(it) | NodeKind::Template(it) if it.runs_once())
+    }
+
     /// Returns the worker's own restart limit, if it has one.
     pub fn limit(&self) -> Option<&Limit> {
         match self.kind {
+            // Parking a significant child makes its supervisor give up.
+            _ if self.runs_once() && self.child.is_some_and(|child| child.significant) => {
+                Some(&Limit { exhausted: Exhausted::Escalate, ..NO_RETRY })
+            }
+            _ if self.runs_once() => Some(&NO_RETRY),
             NodeKind::Worker(worker) | NodeKind::Template(worker) => worker.limit.as_ref(),
             NodeKind::Supervisor(_) => None,
         }

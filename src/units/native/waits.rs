@@ -17,7 +17,7 @@ pub(crate) enum Rule {
     /// The sibling is in the child's `after` list, and must be up.
     After,
     /// The sibling is earlier in the child's restart group, or is an earlier one-shot that must
-    /// succeed. Its last start must not have failed.
+    /// succeed, or is a service before a one-shot. Its last start must not have failed.
     Behind,
     /// The sibling is an earlier supervisor, which must finish starting before the child's first
     /// start.
@@ -115,8 +115,34 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
         earlier.filter(|at| !is_group && is_step(layout, *at)).map(|at| wait(Rule::Behind, at)),
     );
 
+    // A one-shot waits for all of them, and a supervisor is active while its services are down.
+    let is_oneshot = matches!(node.kind, NodeKind::Worker(worker) if worker.oneshot && !worker.job);
+    if is_oneshot && !is_group && supervisor.contains_failures {
+        let mut services = Vec::new();
+        for &earlier in &layout.nodes[parent].children[..node.position] {
+            if !is_step(layout, earlier) {
+                add_expected(layout, earlier, &mut services);
+            }
+        }
+        waits.extend(services.into_iter().rev().map(|at| wait(Rule::Behind, at)));
+    }
+
     waits.reverse();
     waits
+}
+
+/// Adds a node and those below it, as far as they are expected to come up with their supervisor.
+fn add_expected(layout: &Layout<'_>, at: NodeIndex, into: &mut Vec<NodeIndex>) {
+    let node = &layout.nodes[at];
+    let is_optional = node.has_restart_type(Restart::Temporary) || node.is_manual();
+    if is_optional || node.lazy || layout.is_template(at) {
+        return;
+    }
+
+    into.push(at);
+    for &below in &node.children {
+        add_expected(layout, below, into);
+    }
 }
 
 /// Returns whether a node is a one-shot that holds back its later siblings until it has succeeded.
@@ -134,7 +160,8 @@ pub(super) fn is_step(layout: &Layout<'_>, at: NodeIndex) -> bool {
 /// names them itself.
 pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
-    if matches!(node.kind, NodeKind::Worker(worker) if worker.is_external()) {
+    // A failure that is charged to a dependency would be restarted despite any limit.
+    if node.runs_once() || matches!(node.kind, NodeKind::Worker(worker) if worker.is_external()) {
         return Vec::new();
     }
 

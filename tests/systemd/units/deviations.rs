@@ -66,6 +66,7 @@ fn every_deviation_has_a_row_and_a_test() {
         "transient-stays-down",
         "setup-failure-succeeds",
         "hook-rules",
+        "oneshot-rules",
         "sockets-while-down",
         "late-blame",
         "weaker-after",

@@ -114,7 +114,7 @@ fn a_parked_service_sends_one_alert_and_another_when_it_recovers() {
         command = "test -e /run/fixed"
         limit = { intensity = 0, period = "1h", retry_after = "1s" }
     "#;
-    let mut bed = Bed::with_tree(CHANNEL, tree, "");
+    let mut bed = Bed::with_tree(CHANNEL, &format!("order = 'dependencies'\n{tree}"), "");
 
     bed.sh_unchecked("systemctl start t");
     bed.wait("[ $(journalctl -o cat | grep -c '^t-loop.service stays down') -ge 2 ]");

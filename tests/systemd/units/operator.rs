@@ -228,9 +228,9 @@ fn a_stray_signal_restarts_the_tree() {
 }
 
 #[test]
-fn an_installation_warns_of_escalation_and_of_log_rotation() {
+fn an_installation_warns_of_log_rotation() {
     let tree = service("child", "a", "output.file = '/run/a.log'") + &service("child", "b", "");
     let report = Bed::with_tree("", &tree, "").sh("woodward units install /proof/t.toml");
 
-    assert!(report.contains("the whole tree stops") && report.contains("copytruncate"), "{report}");
+    assert!(report.contains("copytruncate"), "{report}");
 }

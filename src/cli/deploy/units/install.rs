@@ -9,7 +9,6 @@ use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
 use super::update::Update;
-use crate::cli::develop::check::escalation_note;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::systemd::search_path::shadowed_units;
 use crate::tools::systemd::systemctl::Manager;
@@ -108,7 +107,6 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     if !args.json {
         report.print(rendered, false)?;
-        print_stderr_raw(escalation_note(&rendered.plan, &args.asked.tree).unwrap_or_default());
     }
     match plan {
         Some(plan) if args.now => print_stderr_raw(plan),

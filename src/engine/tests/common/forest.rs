@@ -138,6 +138,11 @@ pub fn random_child(
                 oneshot,
                 job,
                 init: oneshot && !job && level % 2 == 1 && restart == Restart::Transient,
+                failed_run: match restart {
+                    Restart::Transient if oneshot && !job && level == 0 => FailedRun::Park,
+                    Restart::Transient if oneshot && !job && level == 2 => FailedRun::GiveUp,
+                    _ => FailedRun::Retry,
+                },
                 retries_aside: beyond
                     && !oneshot
                     && level % 2 == 1

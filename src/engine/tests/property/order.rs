@@ -169,7 +169,8 @@ fn check_order_of_applies(kills_daemon: bool) {
 }
 
 #[test]
-fn after_an_apply_with_failures_only_a_dependency_or_a_restart_group_keeps_a_child_down() {
+fn after_an_apply_with_failures_only_a_dependency_a_oneshot_or_a_restart_group_keeps_a_child_down()
+{
     for seed in seeds() {
         let (_, world, _) = apply_in_random_tree(seed, 20, false);
         let engine = &world.engine;
@@ -182,8 +183,11 @@ fn after_an_apply_with_failures_only_a_dependency_or_a_restart_group_keeps_a_chi
         for row in rows.iter().filter(|row| row.state == State::Waiting) {
             let has_failed_sibling =
                 rows.iter().any(|it| it.parent == row.parent && has_failed(it));
-            let is_explained =
-                has_failed_sibling || engine.relies_on(row.path).into_iter().any(is_down);
+            let mut awaited =
+                std::iter::successors(Some(row.clone()), |it| engine.row(it.waits_for?));
+            let is_explained = has_failed_sibling
+                || awaited.any(|it| has_failed(&it))
+                || engine.relies_on(row.path).into_iter().any(is_down);
             assert!(
                 is_explained,
                 "world {seed}: {} stays down:\n{}",

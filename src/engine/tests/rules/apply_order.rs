@@ -96,11 +96,12 @@ fn a_service_keeps_running_while_its_migration_waits_for_an_unrelated_group() {
 }
 
 #[test]
-fn a_migration_runs_when_an_unrelated_group_has_failed() {
+fn a_migration_waits_until_an_earlier_group_that_has_failed_is_repaired() {
     let steps = [
         ("apply of new, g/a exit 0", "ask g/a 5000, start g/a"),
         ("g/a failed", "parked g/a, ask web 5000"),
-        ("web exit 0", "start step"),
+        ("web exit 0", "reply ok"),
+        ("g/a: start, g/a started", "start g/a, reply ok, start step"),
     ];
     check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
 }
@@ -242,11 +243,9 @@ fn a_one_shot_waits_for_a_busy_instance_if_it_declares_that_or_no_changed_servic
 }
 
 #[test]
-fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
-    let steps = [
-        ("apply of new, a exit 0", "ask a 5000, start a"),
-        ("a failed, step started", "parked a, start step, reply ok"),
-    ];
+fn a_one_shot_waits_when_the_rolling_restart_has_failed() {
+    let steps =
+        [("apply of new, a exit 0", "ask a 5000, start a"), ("a failed", "parked a, reply ok")];
     check("", &format!("{POOL}; {STEP}"), "boot, step exit 0", &steps);
 }
 

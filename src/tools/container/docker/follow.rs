@@ -17,12 +17,12 @@ use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::print_stderr;
 use crate::util::values::quantities::signal_name;
 
-/// The exit of a wrapper that cannot learn that of its container. docker uses this code for its own
-/// failures.
-const UNKNOWN_EXIT: UnitExit = UnitExit::Code(EXIT_NOT_STARTED);
+/// The exit of a wrapper that cannot learn that of its container. It must differ from
+/// [`EXIT_NOT_STARTED`], after which a one-shot is retried.
+const UNKNOWN_EXIT: UnitExit = UnitExit::Code(255);
 /// The exits of `docker run` and `docker attach` when they lose the engine. Any other exit is one
 /// that the engine has reported.
-const CLIENT_FAILURES: [UnitExit; 2] = [UNKNOWN_EXIT, UnitExit::Code(1)];
+const CLIENT_FAILURES: [UnitExit; 2] = [UnitExit::Code(EXIT_NOT_STARTED), UnitExit::Code(1)];
 /// The pause between two queries about a container that has no client.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How far into the future the query reaches that confirms a lack of events.

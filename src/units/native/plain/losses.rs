@@ -68,7 +68,7 @@ const NOTABLE: &[(&str, &str)] = &[
     ),
     (
         "not-retried",
-        "an init step or a `temporary` service stays failed if an earlier one-shot fails at first; start the target again",
+        "an init step, a one-shot without `restart` or a `temporary` service stays failed if an earlier one-shot fails at first; start the target again",
     ),
     (
         "not-run-again",
@@ -304,6 +304,7 @@ fn of_supervision(
     vec![
         ("no-escalation", is_counted && !is_alone && !parks),
         ("no-limit", is_counted && !is_limited),
+        ("no-parking", is_counted && node.limit().is_some_and(|it| it.retry_after.is_some())),
         ("start-limit", is_limited),
         ("stop-takes-along", !leaders(layout, at).is_empty()),
         ("no-waiting", has_after && !node.is_job()),

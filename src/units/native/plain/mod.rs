@@ -378,6 +378,7 @@ fn add_final_state(
 /// Returns whether systemd restarts a node's unit after a failure.
 fn is_restarted(node: &Node<'_>) -> bool {
     !node.has_restart_type(Restart::Temporary)
+        && !node.runs_once()
         && !matches!(node.kind, NodeKind::Worker(worker) if worker.init)
 }
 

@@ -237,8 +237,16 @@ impl Tree<'_> {
         node.comments.extend(reader.ledger.comments.iter().map(|text| format!("note: {text}")));
         node.lines = reader.lines;
         node.set("backoff", self.backoff(at).unwrap_or_else(|| "false".to_owned()));
-        if let Some(limit) = self.limit(at) {
+        let service = self.graph.units[at].service.as_ref();
+        let is_oneshot = service.is_some_and(|it| it.kind == "oneshot" && it.restart != "no");
+        // This limit stands for a one-shot whose failed run is not repeated, which is the default.
+        let runs_once = is_oneshot && self.intensity_and_period(at) == Some((0, 1));
+        if runs_once {
+            node.lines.retain(|(key, _)| key != "restart" && key != "backoff");
+        } else if let Some(limit) = self.limit(at) {
             node.set("limit", limit);
+        } else if is_oneshot {
+            node.set("restart", "\"transient\"");
         }
         let argv = self.argv(at);
         if let [_, ready, option, ..] = &argv[..]

@@ -124,6 +124,9 @@ class Generator:
         supervisor.keys |= {"strategy": strategy, "order": "dependencies" if is_ordered else "listed"}
         if not is_root or self.chance(25):
             supervisor.keys |= {"intensity": self.random.randrange(1, 3), "period": "1h"}
+        else:
+            # Native units park the member of a restart group differently, so crash loops escalate here.
+            supervisor.keys["intensity"] = 5
         if self.chance(20):
             supervisor.keys |= {"environment": {"COLOUR": "blue"}, "environment_file": f"{RUN}/env"}
 
