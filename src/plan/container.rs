@@ -66,11 +66,22 @@ pub(crate) const STOP_SIGNAL_OPTION: &str = "--stop-signal=";
 /// The label of a kept podman container that holds the ID of its image. The container itself is
 /// created from a copy that also has its files.
 pub(crate) const IMAGE_LABEL: &str = "woodward.image";
+/// The label of a kept container that holds the [`contents_digest`] of its image. It outlasts that
+/// image, which a later build may delete.
+pub(crate) const CONTENTS_LABEL: &str = "woodward.contents";
+/// The Go template that prints what a container gets from an image. The image's ID covers more,
+/// such as the attestation of the build, and so may change with a build that has changed nothing.
+pub(crate) const IMAGE_CONTENTS: &str = "{{json .RootFS.Layers}} {{json .Config}}";
 /// The beginning of the wrapper's flag for `container.keep`.
 const KEEP_FLAG: &str = "--keep=";
 /// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper
 /// and the container runtime.
 const RUNTIME_TASKS: u64 = 512;
+
+/// Returns a digest of what [`IMAGE_CONTENTS`] has printed.
+pub(crate) fn contents_digest(printed: &str) -> String {
+    format!("{:016x}", crate::util::values::fnv1a(printed.trim().bytes()))
+}
 
 /// Returns whether a hook was added by woodward itself, to remove a container or stop a unit. The
 /// unmount of a `mount` child does not count, because it has the timeout and the consequences of a

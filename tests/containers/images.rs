@@ -3,7 +3,7 @@
 
 use super::engines::wait_for_answer;
 use super::host::Host;
-use crate::support::bed::program;
+use crate::support::bed::{program, write_program};
 
 const TREE: &str = r#"
 id = "t"
@@ -60,6 +60,66 @@ fn a_moved_tag_is_noted_under_docker() {
 #[test]
 fn a_moved_tag_is_noted_under_podman() {
     a_moved_tag_is_noted_and_restarts_nothing(Host::podman().with_networks());
+}
+
+/// The service counts its starts in a file of its container, and ignores its stop signal.
+const COUNTER: &str = r#"
+id = "t"
+[[child]]
+id        = "kept"
+shutdown  = "1s"
+command   = ["sh", "-c", "printf x >>/starts; echo starts $(cat /starts).; exec sleep 1000"]
+ready.log = "starts"
+container = { engine = "ENGINE", image = "localhost/small", network = "none", keep = true }
+"#;
+
+fn a_rebuild_that_changes_nothing_keeps_the_files(mut host: Host) {
+    // Each import has another time of creation, and so another ID.
+    let build = |host: &Host, variable: &str| {
+        host.sh(&format!(
+            "$RUNTIME import -c 'ENV PATH=/bin' -c 'ENV {variable}' root.tar localhost/small >&2
+             $RUNTIME image inspect --format '{{{{.Id}}}}' localhost/small"
+        ))
+    };
+    host.sh("tar -C root -cf root.tar .");
+    let first = build(&host, "A=1");
+    host.start(COUNTER);
+    host.bed.wait_until_up();
+
+    for starts in ["starts xx.", "starts xxx."] {
+        assert_ne!(build(&host, "A=1"), first);
+        let report = host.bed.client_ok(&["apply"]);
+        assert!(!report.contains("another local image"), "{report}");
+        host.bed.client_ok(&["restart", "t/kept"]);
+        host.wait_for_output(starts);
+    }
+
+    build(&host, "A=2");
+    host.bed.client_ok(&["restart", "t/kept"]);
+    host.bed.wait("a new container", |bed| bed.output().matches("starts x.").count() == 2);
+    host.shut_down();
+}
+
+#[test]
+fn a_rebuild_that_changes_nothing_keeps_the_files_under_docker() {
+    a_rebuild_that_changes_nothing_keeps_the_files(Host::docker().with_networks());
+}
+
+#[test]
+fn a_rebuild_that_changes_nothing_keeps_the_files_under_podman_6() {
+    let mut host = Host::podman().with_networks();
+    // This gives an older podman the default of release 6, which pauses a container for a commit.
+    let podman = host.sh("command -v podman");
+    let script = format!(
+        "#!/bin/sh\nfor word; do shift; set -- \"$@\" \"$word\"; [ \"$word\" != commit ] || set -- \"$@\" --pause=true; done\n\
+         exec {} \"$@\"\n",
+        podman.trim()
+    );
+    let path = host.sh("mkdir wrapper; printf %s \"$PWD/wrapper:$PATH\"");
+    write_program(&host.bed.path().join("wrapper/podman"), &script);
+    host.environment.push(("PATH", path));
+
+    a_rebuild_that_changes_nothing_keeps_the_files(host);
 }
 
 const PROJECT: &str = "

@@ -1,5 +1,5 @@
 //! Finds the running containers whose image name now refers to another local image, as it does
-//! after a pull or a build.
+//! after a pull or a build. An image with the same layers and configuration does not count.
 //!
 //! `status` must not wait for a container runtime, so it gets the result of the latest comparison
 //! and requests the next one. An apply waits for a new comparison.
@@ -15,7 +15,9 @@ use woodward_engine::spec::Kind;
 
 use super::changed_code::ChangedCode;
 use crate::os::Program;
-use crate::plan::container::{Engine, IMAGE_LABEL, Root};
+use crate::plan::container::{
+    CONTENTS_LABEL, Engine, IMAGE_CONTENTS, IMAGE_LABEL, Root, contents_digest,
+};
 use crate::plan::outline;
 use crate::record::format::is_within;
 use crate::record::view::State;
@@ -34,10 +36,15 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// all.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
-/// The number of containers in one query. Only the end of a longer output would be kept.
+/// The number of containers in one query.
 const BATCH: usize = 12;
+/// How much of an answer is kept. The configuration of an image may have long labels and variables.
+const MAX_ANSWER: usize = 256 << 10;
 /// The beginning of the lines of an answer, which the runtime's warnings do not have.
 const MARK: &str = "found ";
+
+/// The ID and the digest of the contents of images, by name. An image that does not exist has none.
+type Images = BTreeMap<String, Option<(String, String)>>;
 
 /// The result of the latest comparison.
 #[derive(Default)]
@@ -189,39 +196,67 @@ impl Handle {
     /// hangs.
     async fn with_moved_image(
         &self,
-        mut containers: Vec<RunningContainer>,
+        containers: Vec<RunningContainer>,
     ) -> Option<Vec<RunningContainer>> {
         // A service cannot change the variables that select the runtime's socket or storage.
         let any = containers.first()?;
 
-        let fields =
-            format!("{{{{.Name}}}} {{{{.Image}}}} {{{{index .Config.Labels \"{IMAGE_LABEL}\"}}}}");
+        let labels = [IMAGE_LABEL, CONTENTS_LABEL]
+            .map(|label| format!("{{{{index .Config.Labels \"{label}\"}}}}"));
+        let fields = format!("{{{{.Name}}}} {{{{.Image}}}} {}", labels.join(" "));
         let mut started_from = BTreeMap::new();
         for batch in containers.chunks(BATCH) {
             let names: Vec<&str> = batch.iter().map(|it| it.name.as_str()).collect();
             for line in self.inspect(any, "container", &fields, &names).await? {
                 let mut fields = line.split(' ').map(str::to_owned);
-                let [name, image, original] = [(); 3].map(|()| fields.next().unwrap_or_default());
-                started_from.insert(name.trim_start_matches('/').to_owned(), (image, original));
+                let [name, image, original, contents] =
+                    [(); 4].map(|()| fields.next().unwrap_or_default());
+                started_from
+                    .insert(name.trim_start_matches('/').to_owned(), (image, original, contents));
             }
         }
 
-        let mut current = BTreeMap::new();
-        for container in &containers {
-            if !current.contains_key(&container.image) {
-                let id = self.inspect(any, "image", "{{.Id}}", &[&container.image]).await?.pop();
-                current.insert(container.image.clone(), id);
-            }
-        }
-
-        containers.retain(|container| {
-            let Some((image, original)) = started_from.get(&container.name) else { return false };
-            let Some(Some(current)) = current.get(&container.image) else { return false };
+        let mut images = Images::new();
+        let mut moved = Vec::new();
+        for container in containers {
+            let Some((image, original, label)) = started_from.get(&container.name) else {
+                continue;
+            };
             let is_copy = container.keeps_files && container.engine == Engine::Podman;
             let started = if is_copy { original } else { image };
-            !started.is_empty() && started != current
-        });
-        Some(containers)
+            let Some((id, contents)) =
+                self.image(&container, &container.image, &mut images).await?
+            else {
+                continue;
+            };
+            if started.is_empty() || *started == id || *label == contents {
+                continue;
+            }
+
+            let earlier = self.image(&container, started, &mut images).await?;
+            if earlier.is_none_or(|(_, earlier)| earlier != contents) {
+                moved.push(container);
+            }
+        }
+        Some(moved)
+    }
+
+    /// Looks up an image of the runtime of `container`, unless it is `known`. Returns `None` if the
+    /// runtime hangs.
+    async fn image(
+        &self,
+        container: &RunningContainer,
+        name: &str,
+        known: &mut Images,
+    ) -> Option<Option<(String, String)>> {
+        if !known.contains_key(name) {
+            let fields = format!("{{{{.Id}}}} {IMAGE_CONTENTS}");
+            let line = self.inspect(container, "image", &fields, &[name]).await?.pop();
+            let found = line.as_deref().and_then(|line| line.split_once(' '));
+            let found = found.map(|(id, contents)| (id.to_owned(), contents_digest(contents)));
+            known.insert(name.to_owned(), found);
+        }
+        known.get(name).cloned()
     }
 
     /// Returns a line with the `fields` of each object that the runtime of `container` has. Returns
@@ -243,9 +278,16 @@ impl Handle {
             Program::plain(&name, words.iter().chain(names).map(|it| (*it).to_owned()).collect());
         program.environment = container.environment.clone();
 
-        let ended = command::run_program(&self.os, program, Vec::new(), Vec::new(), QUERY_TIMEOUT)
-            .await
-            .ok()?;
+        let ended = command::run_keeping(
+            &self.os,
+            program,
+            Vec::new(),
+            Vec::new(),
+            QUERY_TIMEOUT,
+            MAX_ANSWER,
+        )
+        .await
+        .ok()?;
         Some(
             ended
                 .output

@@ -7,6 +7,7 @@
 //!
 //! A label stores a checksum of the configuration. If that changes, the service starts from its
 //! image again, as under Compose. With docker, a change of only the stop signal does not count.
+//! Neither does a new ID of the image, if its layers and its configuration are the same.
 
 use std::time::Duration;
 
@@ -14,7 +15,9 @@ use super::cleanup::is_unknown_container;
 use super::volumes::{RunArguments, announcing_pull, is_unknown_image};
 use super::{Container, label, owner_id, owner_ids, with_retries};
 use crate::os::sidecar::Process;
-use crate::plan::container::{Engine, IMAGE_LABEL, STOP_SIGNAL_OPTION};
+use crate::plan::container::{
+    CONTENTS_LABEL, Engine, IMAGE_CONTENTS, IMAGE_LABEL, STOP_SIGNAL_OPTION, contents_digest,
+};
 use crate::util::report::print_stderr;
 
 /// The label that holds the checksum of the configuration.
@@ -26,21 +29,39 @@ const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The advice for a network that is gone, as it is after `docker system prune`.
 const CREATE_NETWORK: &str = "if the network is gone, create it again; in a tree imported from Compose, run `woodward start networks`";
 
+/// The image that a container is created from.
+#[derive(Clone)]
+pub(super) struct Image {
+    pub id: String,
+    /// The digest of its layers and its configuration. It is empty for a container without the
+    /// label.
+    pub contents: String,
+}
+
 /// What a container is created from, apart from its arguments.
+#[derive(Clone)]
 struct Sources {
-    /// The ID of the image.
-    image: String,
-    parts: Vec<String>,
+    image: Image,
+    /// The other inputs of the checksum, which precede and follow the ID of the image.
+    before: Vec<String>,
+    after: Vec<String>,
 }
 
 impl Sources {
     /// Returns a checksum of everything that a container is created from. Its inputs must never
     /// change between releases, because an upgrade would then discard users' files.
     fn checksum(&self, own: &[String], arguments: &[String]) -> String {
-        format!(
-            "{:08x}",
-            crc32fast::hash([own, arguments, &self.parts].concat().join("\0").as_bytes())
-        )
+        let image = std::slice::from_ref(&self.image.id);
+        let parts = [own, arguments, &self.before, image, &self.after].concat();
+        format!("{:08x}", crc32fast::hash(parts.join("\0").as_bytes()))
+    }
+
+    /// Returns the options that label a new container.
+    fn labels(&self, own: &[String], run: &RunArguments) -> Vec<String> {
+        vec![
+            format!("--label={KEEP_LABEL}={}", self.checksum(own, &run.arguments())),
+            format!("--label={CONTENTS_LABEL}={}", self.image.contents),
+        ]
     }
 
     /// Returns whether a container with this `checksum` and `stop_signal` differs at most in
@@ -91,51 +112,56 @@ impl Container {
         let mut run = RunArguments::parse(arguments);
         self.require_network_owner(&run).await?;
         let sources = self.sources(&run).await?;
-        let checksum = sources.checksum(own, &run.arguments());
+        let mut labels = sources.labels(own, &run);
+        labels.push(format!("--label={IMAGE_LABEL}={}", sources.image.id));
 
         if self.is_removable(&owner_ids(group)).await? == Some(true) {
             // The last cleanup did not finish. Like a pull, a large commit must not count toward
             // the start timeout.
             announcing_pull(&self.saved_image(), self.put_away()).await?;
         }
-        match self.inspect_saved_image(&label(KEEP_LABEL)).await? {
-            Some(old) if old == checksum => run.use_local_image(self.saved_image()),
-            Some(_) => {
+        let saved = [KEEP_LABEL, IMAGE_LABEL, CONTENTS_LABEL].map(label).join(" \"|\" ");
+        if let Some(saved) = self.inspect_saved_image(&format!("print {saved}")).await? {
+            let mut fields = saved.split('|').map(str::to_owned);
+            let [checksum, id, contents] = [(); 3].map(|()| fields.next().unwrap_or_default());
+            let earlier = self.before_rebuild(&sources, &Image { id, contents }).await?;
+
+            if earlier.checksum(own, &run.arguments()) == checksum {
+                run.use_local_image(self.saved_image());
+            } else {
                 self.report_change();
                 self.query(&["rmi", &self.saved_image()]).await?;
             }
-            None => {}
         }
-
-        let labels = [
-            format!("--label={KEEP_LABEL}={checksum}"),
-            format!("--label={IMAGE_LABEL}={}", sources.image),
-        ];
         Ok(labels.into_iter().chain(run.arguments()).collect())
     }
 
     /// Like [`Container::resume`] under docker, and also returns whether the existing container is
-    /// to be started instead. `old` is the checksum and the stop signal of that container,
-    /// which is stopped.
+    /// to be started instead. `old` is the checksum, the stop signal and the image of that
+    /// container, which is stopped.
     pub(super) async fn reuse(
         &self,
         own: &[String],
         arguments: &[String],
-        old: Option<(&str, &str)>,
+        old: Option<(&str, &str, &Image)>,
     ) -> Result<(Vec<String>, bool), String> {
         let run = RunArguments::parse(arguments);
         self.require_network_owner(&run).await?;
         let sources = self.sources(&run).await?;
 
-        let is_resumed =
-            old.is_some_and(|(checksum, signal)| sources.is_unchanged(own, &run, checksum, signal));
+        let is_resumed = match old {
+            Some((checksum, signal, image)) => self
+                .before_rebuild(&sources, image)
+                .await?
+                .is_unchanged(own, &run, checksum, signal),
+            None => false,
+        };
         if old.is_some() && !is_resumed {
             self.report_change();
             self.remove().await.map_err(|failure| failure.to_string())?;
         }
 
-        let mut added =
-            vec![format!("--label={KEEP_LABEL}={}", sources.checksum(own, &run.arguments()))];
+        let mut added = sources.labels(own, &run);
         // woodward collects the output, and docker's copy would grow for as long as the container
         // exists.
         if run.values("--log-driver").chain(run.values("--log-opt")).next().is_none() {
@@ -143,6 +169,32 @@ impl Container {
         }
         added.extend(run.arguments());
         Ok((added, is_resumed))
+    }
+
+    /// Returns `sources` with the `old` image of a container, if the present image differs from it
+    /// only in its ID.
+    async fn before_rebuild(&self, sources: &Sources, old: &Image) -> Result<Sources, String> {
+        let mut earlier = sources.clone();
+        let Image { id, contents } = &sources.image;
+        if old.id.is_empty() || old.id == *id {
+            return Ok(earlier);
+        }
+
+        // The label may be missing, or come from a runtime that printed the configuration otherwise.
+        let is_same = old.contents == *contents
+            || match self.contents_of(&old.id).await {
+                Err(why) if is_unknown_image(&why) => false,
+                found => found? == *contents,
+            };
+        if is_same {
+            earlier.image = old.clone();
+        }
+        Ok(earlier)
+    }
+
+    async fn contents_of(&self, image: &str) -> Result<String, String> {
+        let format = format!("--format={IMAGE_CONTENTS}");
+        Ok(contents_digest(&self.query(&["image", "inspect", &format, image]).await?))
     }
 
     /// Fails if the container whose network this one shares is not running. podman would start it
@@ -181,7 +233,16 @@ impl Container {
         let too_deep = layers_and_id
             .filter(|(layers, _)| layers.parse::<usize>().is_ok_and(|n| n >= MAX_LAYERS));
         let squash = format!("--squash={}", too_deep.is_some());
-        self.query(&["commit", "--quiet", &squash, &self.name, &self.saved_image()]).await?;
+        // podman 6 would pause a container whose monitor was killed, and fail because it has exited.
+        self.query(&[
+            "commit",
+            "--quiet",
+            "--pause=false",
+            &squash,
+            &self.name,
+            &self.saved_image(),
+        ])
+        .await?;
         self.remove().await.map_err(|failure| failure.to_string())?;
         if let Some((_, id)) = too_deep {
             // An image that remains only takes space.
@@ -213,19 +274,21 @@ impl Container {
                 .await
                 .map(|id| id.trim().to_owned())
         };
-        let image = id_of("image", run.image()).await?;
+        let id = id_of("image", run.image()).await?;
+        let image = Image { contents: self.contents_of(&id).await?, id };
 
-        let mut parts = Vec::from_iter(self.keep.clone());
-        parts.push(owner_id(None));
-        parts.extend(run.values("--env").filter_map(|name| std::env::var(name).ok()));
-        parts.push(image.clone());
+        let mut before = Vec::from_iter(self.keep.clone());
+        before.push(owner_id(None));
+        before.extend(run.values("--env").filter_map(|name| std::env::var(name).ok()));
+
+        let mut after = Vec::new();
         if self.is_reused() {
             // docker refers to these objects by ID, so the container cannot start once one of them
             // has been replaced.
             let shared =
                 run.values("--network").chain(run.values("--pid")).chain(run.values("--ipc"));
             for name in shared.filter_map(|mode| mode.strip_prefix("container:")) {
-                parts.push(id_of("container", name).await?);
+                after.push(id_of("container", name).await?);
             }
 
             let networks = run.values("--network").filter_map(|network| {
@@ -235,14 +298,14 @@ impl Container {
             let created =
                 networks.filter(|name| !["bridge", "default", "host", "none"].contains(name));
             for name in created {
-                parts.push(
+                after.push(
                     id_of("network", name)
                         .await
                         .map_err(|why| format!("{why}; {CREATE_NETWORK}"))?,
                 );
             }
         }
-        Ok(Sources { image, parts })
+        Ok(Sources { image, before, after })
     }
 
     pub(super) fn report_lost_network(&self, other: &str) {

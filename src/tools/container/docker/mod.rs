@@ -166,8 +166,8 @@ impl Container {
             if self.keep.is_none() {
                 return Ok((arguments, false));
             }
-            self.reuse(own, &arguments, old.as_ref().map(|old| (&*old.checksum, &*old.stop_signal)))
-                .await
+            let old = old.as_ref().map(|old| (&*old.checksum, &*old.stop_signal, &old.image));
+            self.reuse(own, &arguments, old).await
         };
         match prepared.await {
             Ok((arguments, is_resumed)) => {

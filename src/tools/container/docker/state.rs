@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
 
 use super::ENGINE_TIMEOUT;
+use crate::plan::container::CONTENTS_LABEL;
 use crate::tools::container::cleanup::query_if_exists;
-use crate::tools::container::keep::KEEP_LABEL;
+use crate::tools::container::keep::{Image, KEEP_LABEL};
 use crate::tools::container::{Container, OWNER_LABEL, RUNTIME_TIMEOUT, START_LABEL, label};
 use crate::util::values::timestamps;
 
@@ -26,6 +27,7 @@ pub(super) struct ContainerState {
     pub started_at: String,
     /// The stop signal from the image or from `--stop-signal`, as it was written there.
     pub stop_signal: String,
+    pub image: Image,
     pub start_id: String,
     /// The checksum of `keep`.
     pub checksum: String,
@@ -35,15 +37,15 @@ pub(super) struct ContainerState {
 impl ContainerState {
     /// Returns the Go template that prints the fields in their order.
     fn format() -> String {
-        let fields = ".ID .State.Running .State.Paused .State.Pid .State.ExitCode .State.StartedAt .Config.StopSignal";
-        let labels = [START_LABEL, KEEP_LABEL, OWNER_LABEL].map(label);
+        let fields = ".ID .State.Running .State.Paused .State.Pid .State.ExitCode .State.StartedAt .Config.StopSignal .Image";
+        let labels = [CONTENTS_LABEL, START_LABEL, KEEP_LABEL, OWNER_LABEL].map(label);
         let all = fields.split(' ').chain(labels.iter().map(String::as_str));
         all.map(|field| format!("{{{{{field}}}}}")).collect::<Vec<_>>().join("|")
     }
 
     fn parse(line: &str) -> Option<ContainerState> {
         // The owner comes last, because it may contain the separator.
-        let mut fields = line.splitn(10, '|');
+        let mut fields = line.splitn(12, '|');
         Some(ContainerState {
             id: fields.next()?.to_owned(),
             is_running: fields.next()?.parse().ok()?,
@@ -52,6 +54,7 @@ impl ContainerState {
             exit_code: fields.next()?.parse().ok()?,
             started_at: fields.next()?.to_owned(),
             stop_signal: fields.next()?.to_owned(),
+            image: Image { id: fields.next()?.to_owned(), contents: fields.next()?.to_owned() },
             start_id: fields.next()?.to_owned(),
             checksum: fields.next()?.to_owned(),
             owner: fields.next()?.to_owned(),
