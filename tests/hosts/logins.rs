@@ -144,3 +144,19 @@ fn times_mean_the_same_on_a_host_with_another_zone_or_clock() {
     let ran = operator.run(0, &["logs", "-n", "1", "-H", "a,fast"]);
     assert!(ran.shows("ahead of this machine's").stdout.contains("a:t/web"), "{ran:?}");
 }
+
+#[test]
+fn a_warning_of_ssh_is_not_reported_as_the_cause_of_a_failure() {
+    let mut bed = crate::support::bed::Bed::new();
+    let ssh = bed.path().join("ssh");
+    crate::support::bed::write_program(
+        &ssh,
+        "#!/bin/sh\necho '** WARNING: connection is not using a post-quantum key exchange algorithm.' >&2\n\
+         echo 'Connection closed by 127.0.0.1 port 22' >&2\nexit 255\n",
+    );
+    bed.settings(&format!("ssh_command = {ssh:?}\n"));
+
+    let output = bed.command().args(["status", "-H", "a"]).output().expect("the client runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(text.contains("Connection closed") && !text.contains("quantum"), "{text}");
+}

@@ -548,6 +548,6 @@ fn unapplied_changes_hint(
     };
     let whose = format!("{}{}{more}", first.path, key.unwrap_or_default());
     Some(format!(
-        "the tree file has unapplied changes for {whose}; run woodward apply, which alone rereads tree files and environment files"
+        "the tree file has unapplied changes for {whose}; run woodward apply to deploy them"
     ))
 }

@@ -48,6 +48,9 @@ const CLOSED: [&str; 5] = [
     "Connection reset by",
     "stdio forwarding failed",
 ];
+/// How the warnings of ssh begin, which never cause a failure. OpenSSH 10 prints lines with
+/// asterisks about a server without post-quantum key exchange.
+const WARNINGS: [&str; 2] = ["Warning: Permanently added", "** "];
 /// Begins the reason for a connection that the server closed before the login.
 const DROPPED: &str = "the server closed the connection before the login";
 /// How many dropped connections are retried at a time. By default, sshd drops some while ten logins
@@ -285,8 +288,9 @@ impl Ssh {
         let _ = timeout(EXIT_TIMEOUT, &mut self.reading).await;
         let stderr = String::from_utf8_lossy(&self.stderr.locked()).into_owned();
         let lines = || {
-            let is_error =
-                |line: &&str| !line.is_empty() && !line.starts_with("Warning: Permanently added");
+            let is_error = |line: &&str| {
+                !line.is_empty() && !WARNINGS.iter().any(|start| line.starts_with(start))
+            };
             stderr.lines().map(str::trim).filter(is_error)
         };
         // Behind a jump host, the cause is followed by the complaints of the outer ssh.

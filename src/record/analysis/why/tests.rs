@@ -253,6 +253,18 @@ fn a_parked_child_shows_its_next_retry() {
 }
 
 #[test]
+fn a_long_name_is_not_joined_to_the_text_after_it() {
+    let path = "acs/a-service-whose-name-is-wider-than-its-column";
+    let facts = [
+        fact(0, path, 9, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1),
+        fact(0, path, 9, "parked", "parked"),
+    ];
+    let rows = [supervisor("acs", "one_for_one", 0, 3, 300), row(path, State::Parked, AT)];
+    let text = check(path, &facts, &rows, &[], AT + 1000);
+    assert!(text.contains("its-column  ended: exit 1"), "{text}");
+}
+
+#[test]
 fn a_client_shows_its_own_lines_and_not_the_retries_of_its_dependency() {
     let exit = |after, path| {
         fact(after, path, 1, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1)

@@ -76,7 +76,9 @@ impl Why {
                 }
                 _ => format!("+{}", step.after),
             };
-            let head = format!("{time:>TIME_WIDTH$}  {:<width$}", leaf(&step.who));
+            // A name that is wider than its column must still be followed by a gap.
+            let name = format!("{}  ", leaf(&step.who));
+            let head = format!("{time:>TIME_WIDTH$}  {name:<width$}");
             wrap(out, &head, TIME_WIDTH + 2 + width, &step.text);
         }
     }
