@@ -18,7 +18,7 @@ pub(crate) const KEPT_DIRECTORY: &str = ".woodward-kept";
 pub(crate) const STAGING_PREFIX: &str = ".woodward-new-";
 
 /// The extensions of files that services usually write.
-const DATA_EXTENSIONS: &[&str] = &["aof", "db", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
+const DATA_EXTENSIONS: &[&str] = &["aof", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
 /// What a database appends to its own name for the files that it keeps beside itself.
 const SIDE_FILE_SUFFIXES: &[&str] = &["-journal", "-shm", "-wal", ".lock", ".manifest", ".wal"];
 /// What development and deployment leave in a directory.
@@ -49,13 +49,20 @@ pub(crate) fn add_digest_variable(worker: &mut WorkerPlan) {
     }
 }
 
-/// Returns whether a file has the name of a database, a log or the like.
+/// Returns whether the name of a file shows that it is a database, a log or the like.
 pub(crate) fn has_data_name(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let database = SIDE_FILE_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
 
     has_extension(database.map_or(path, Path::new), DATA_EXTENSIONS)
+        || database.is_some_and(|name| has_db_name(Path::new(name)))
         || rotated_from(path).is_some_and(|log| has_extension(&log, &["log"]))
+}
+
+/// Returns whether a file is named `*.db`. Only its contents show whether it is a database, or text
+/// such as the records of EPICS or a DNS zone.
+pub(crate) fn has_db_name(path: &Path) -> bool {
+    has_extension(path, &["db"])
 }
 
 /// Returns whether a path belongs to version control, or is a package or a cache.

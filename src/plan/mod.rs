@@ -41,7 +41,6 @@ pub(crate) use child_path::ChildPath;
 pub use failover::Failover;
 #[cfg(feature = "full")]
 pub(crate) use instance::argument_names;
-#[cfg(feature = "full")]
 pub(crate) use instance::for_each_string;
 pub use instance::instantiate;
 pub use resources::Resources;

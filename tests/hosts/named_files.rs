@@ -51,9 +51,10 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
     let host = operator.host("a", super::TREE);
     write(&operator.bed, "t.toml", TREE);
     write_release(&operator, "one");
-    for name in ["app/lib/key", "app/lib/old", "app/test.db", "app/.git/HEAD"] {
+    for name in ["app/lib/key", "app/lib/old", "app/records.db", "app/.git/HEAD"] {
         write(&operator.bed, name, "the operator's");
     }
+    write(&operator.bed, "app/test.db", "the operator's\0");
     let private = fs::Permissions::from_mode(0o640);
     fs::set_permissions(operator.bed.path().join("app/lib/key"), private)
         .expect("a mode can be set");
@@ -64,13 +65,15 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
     assert_eq!(release_of(&host), both("one"));
     assert_eq!(host.path().join("app/lib/key").metadata().expect("a file").mode() & 0o777, 0o640);
     assert!(!host.path().join("app/test.db").exists() && !host.path().join("app/.git").exists());
+    assert_eq!(host.read("app/records.db"), "the operator's");
 
     let web = host.pid("t/web");
     operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("no service has changed");
     assert_eq!(host.pid("t/web"), web);
 
     // A link on the host is replaced, and not written through.
-    write(&host, "app/test.db", "the host's");
+    write(&host, "app/test.db", "the host's\0");
+    write(&operator.bed, "app/test.db", "now text");
     write(&host, "elsewhere", "unrelated");
     fs::remove_file(host.path().join("app/name")).expect("it is there");
     symlink("../elsewhere", host.path().join("app/name")).expect("a link can be made");
@@ -80,7 +83,7 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
     operator.run(0, &["apply", "t.toml", "-H", "a"]);
 
     assert_eq!(release_of(&host), both("two"));
-    assert_eq!([host.read("app/test.db"), host.read("elsewhere")], ["the host's", "unrelated"]);
+    assert_eq!([host.read("app/test.db"), host.read("elsewhere")], ["the host's\0", "unrelated"]);
     assert!(!host.path().join("app/lib/old").exists());
 }
 
@@ -172,7 +175,6 @@ fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
     let key =
         || host.path().join("app/key").metadata().map(|it| (it.ino(), it.mode())).expect("a file");
     let before = key();
-    write(&host, "app/cache.json", "{}");
     write(&host, "app/name", "rewritten by the service");
     write(&operator.bed, "app/plugin", "of the second release");
     write_release(&operator, "two");
@@ -184,6 +186,69 @@ fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
     operator.run(0, &["rollback", "-H", "a", "--exact=false"]);
     assert_eq!((release_of(&host), key()), (both("one"), before));
     assert!(host.read("app/media/upload") == "picture" && !host.path().join("app/plugin").exists());
+}
+
+#[test]
+fn files_that_were_never_copied_refuse_an_apply_before_any_host_changes() {
+    let operator = Operator::new("both = [\"a\", \"b\"]");
+    let hosts = ["a", "b"].map(|name| operator.host(name, super::TREE));
+    let apply = |code| operator.run(code, &["apply", "t.toml", "-H", "all"]);
+    write(&operator.bed, "t.toml", TREE);
+    write_release(&operator, "one");
+    apply(0);
+
+    write(&hosts[1], "app/uploads/invoice.pdf", "a customer's");
+    fs::create_dir(hosts[0].path().join("app/empty")).expect("a directory can be made");
+    write_release(&operator, "two");
+    apply(78).shows("app/uploads/invoice.pdf").shows("`directories`");
+    assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
+
+    write(&operator.bed, "t.toml", &format!("{TREE}directories = ['uploads']"));
+    apply(0);
+    assert_eq!(hosts.each_ref().map(release_of), [both("two"), both("two")]);
+    operator.run(0, &["rollback", "-H", "all"]);
+    assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
+    assert_eq!(hosts[1].read("app/uploads/invoice.pdf"), "a customer's");
+}
+
+#[test]
+fn a_file_that_an_apply_has_sent_is_removed_whichever_path_names_it() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    let apply = |files: &str| {
+        write(&operator.bed, "t.toml", &format!("{}files = {files}\n", super::TREE));
+        operator.run(0, &["apply", "t.toml", "-H", "a"]);
+    };
+    let remove = |name: &str| fs::remove_file(operator.bed.path().join(name)).expect("it is there");
+
+    // Another tool has installed the same files, so this apply has nothing to write.
+    for name in ["app/main", "app/schema/1", "app/schema/2", "app/schema/3"] {
+        write(&operator.bed, name, "code");
+        write(&host, name, "code");
+    }
+    apply("['app', 'app/schema']");
+
+    remove("app/schema/3");
+    apply("['app', 'app/schema']");
+    remove("app/schema/2");
+    apply("['app/schema']");
+    let exists = ["1", "2", "3"].map(|name| host.path().join("app/schema").join(name).exists());
+    assert_eq!(exists, [true, false, false]);
+}
+
+#[test]
+fn a_rollback_leaves_the_db_files_that_its_revision_may_not_have_listed() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    write(&operator.bed, "t.toml", TREE);
+    for name in ["one", "two"] {
+        write_release(&operator, name);
+        operator.run(0, &["apply", "t.toml", "-H", "a"]);
+        write(&operator.bed, "app/camera.db", "records");
+    }
+
+    operator.run(0, &["rollback", "-H", "a", "--exact=false"]);
+    assert_eq!((release_of(&host), host.read("app/camera.db")), (both("one"), "records".into()));
 }
 
 #[test]
@@ -246,9 +311,9 @@ fn a_rollback_restores_the_owner_the_mode_and_the_capabilities_of_a_file() {
     write_release(&operator, "one");
     operator.run(0, &["apply", "t.toml", "-H", "a"]);
 
-    // With the cache, the replaced state has another digest than the revision.
+    // With the edit, the replaced state has another digest than the revision.
     on_host(
-        "cd app; chown 7:8 serve; chmod 2750 serve; setcap cap_net_bind_service=ep serve; echo x >cache",
+        "cd app; chown 7:8 serve; chmod 2750 serve; setcap cap_net_bind_service=ep serve; echo x >name",
     );
     write_release(&operator, "two");
     operator.run(0, &["apply", "t.toml", "-H", "a"]);

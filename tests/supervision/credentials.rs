@@ -78,6 +78,74 @@ fn credentials_are_read_at_each_start_and_last_until_the_service_has_stopped() {
 }
 
 #[test]
+fn an_apply_restarts_a_service_whose_credential_differs_from_its_source() {
+    let bed = start(
+        r#"command = "sleep 1000"
+        [[child]]
+        id = "once"
+        kind = "oneshot"
+        command = ["sh", "-c", "echo run >>${dir}/runs"]
+        credentials.key = "${dir}/secret"
+        [[child]]
+        id = "other"
+        command = "sleep 1000""#,
+    );
+    let (pid, other) = (bed.pid("t/a"), bed.pid("t/other"));
+    bed.write("secret", "first-secret");
+    bed.client_ok(&["apply"]);
+    assert_eq!(bed.pid("t/a"), pid);
+
+    fs::remove_file(bed.path().join("secret")).expect("removed");
+    let output = bed.client(&["apply"]);
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(78) && text.contains("credential key from"), "{text}");
+
+    bed.write("secret", "second-secret");
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    let preview = bed.client_ok(&["apply", "--dry-run"]);
+    assert!(preview.contains("restart 1") && preview.contains("credentials"), "{preview}");
+    assert_eq!(bed.pid("t/a"), pid);
+
+    let shown = preview + &bed.client_ok(&["apply"]);
+    let copy = || fs::read_to_string(directory(&bed).join("key")).expect("it is installed");
+    assert_eq!(copy(), "second-secret");
+    assert_eq!((bed.pid("t/other"), bed.read("runs").as_str()), (other, "run\n"));
+    assert!(!shown.contains("-secret"), "{shown}");
+
+    // A rollback compares no credentials.
+    bed.write("tree.toml", &bed.read("tree.toml").replacen("\n", "\nintensity = 9\n", 1));
+    bed.client_ok(&["apply"]);
+    bed.write("secret", "third-secret");
+    bed.client_ok(&["rollback"]);
+    assert_eq!(copy(), "second-secret");
+    bed.stop();
+}
+
+#[test]
+fn an_apply_renews_the_credentials_of_an_instance() {
+    let mut bed = Bed::new();
+    for name in ["one", "two"] {
+        bed.write(name, "first-secret");
+    }
+    let tree = "id = 't'\n[[child]]\nid = 'pool'\nstrategy = 'simple_one_for_one'\n[child.template]\n\
+        id = 'a'\ncommand = 'sleep 1000'\ncredentials.key = '${dir}/${arg.name}'";
+    let file = bed.write("tree.toml", tree);
+    bed.run(&[file]);
+    bed.wait_until_up();
+    for name in ["name=one", "name=two"] {
+        bed.client_ok(&["start", "t/pool", "--arg", name]);
+    }
+
+    let pids = || ["t/pool/a#1", "t/pool/a#2"].map(|path| bed.pid(path));
+    let before = pids();
+    bed.write("two", "second-secret");
+    bed.client_ok(&["apply"]);
+    assert!(pids()[0] == before[0] && pids()[1] != before[1]);
+    bed.stop();
+}
+
+#[test]
 fn credentials_are_removed_when_the_service_exits_while_no_daemon_runs() {
     let bed = start(
         "command = [\"sleep\", \"1000\"]\nrestart = \"temporary\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1000\"",

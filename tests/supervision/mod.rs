@@ -37,6 +37,7 @@ mod linked_actors;
 mod long_running;
 mod many;
 mod missing_programs;
+mod moved;
 mod named_files;
 pub mod notify;
 mod operator;

@@ -64,7 +64,7 @@ fn an_apply_restarts_the_services_whose_files_have_changed() {
     let (db, web) = (bed.pid("t/db"), bed.pid("t/web"));
 
     write_release(&bed, "one", "1");
-    bed.write("one/orders.db", "data");
+    bed.write("one/orders.db", "SQLite format 3\0");
     bed.client_ok(&["apply"]);
     assert_eq!((bed.pid("t/web"), &bed.row("t")["revision"]), (web, &1.into()));
 
@@ -280,24 +280,21 @@ fn the_state_directory_is_never_code() {
 }
 
 #[test]
-fn an_apply_names_a_changed_file_that_it_takes_for_data() {
+fn an_apply_deploys_a_db_file_that_is_plain_text() {
     let bed = start();
-    // The timestamp of a file may lag behind the clock.
-    bed.wait("the note", |bed| {
-        bed.write("one/example.org.db", "www IN A 192.0.2.1");
-        bed.client_ok(&["apply"]).contains("example.org.db")
-    });
-    assert!(bed.client_ok(&["apply", "--dry-run"]).contains("example.org.db"));
+    for address in ["192.0.2.1", "192.0.2.2"] {
+        let web = bed.pid("t/web");
+        bed.write("one/example.org.db", &format!("www IN A {address}"));
+        assert!(bed.client_ok(&["apply", "--dry-run"]).contains("example.org.db"));
+        bed.client_ok(&["apply"]);
+        assert_ne!(bed.pid("t/web"), web);
+    }
 
-    bed.write(
-        "tree.toml",
-        &TREE.replace(r#"["current"]"#, r#"["current", "current/example.org.db"]"#),
-    );
-    bed.client_ok(&["apply"]);
     let web = bed.pid("t/web");
-    bed.write("one/example.org.db", "www IN A 192.0.2.2");
-    assert!(!bed.client_ok(&["apply"]).contains("taken for data"));
-    assert_ne!(bed.pid("t/web"), web);
+    bed.write("one/orders.db", "SQLite format 3\0");
+    bed.write("one/new.db", "");
+    let text = bed.client_ok(&["apply"]);
+    assert!(bed.pid("t/web") == web && !text.contains(".db"), "{text}");
     bed.stop();
 }
 

@@ -51,8 +51,14 @@ fn native_units_and_packages_follow_the_named_files() {
     bed.wait("grep -qx two /run/served");
     assert_eq!(db(), before);
 
+    let refused = bed
+        .sh("cp -r /run/shop /run/copy; ! woodward units apply /run/copy/shop.toml 2>&1 &&
+         ! woodward units install /run/copy/shop.toml --now 2>&1");
+    assert_eq!(refused.matches("another directory would change").count(), 2, "{refused}");
+
     let listed =
-        bed.sh("cd /run/shop; touch app/a.db; woodward units package shop.toml --deb -o /run 2>&1");
+        bed.sh("cd /run/shop; touch app/a.db; echo text >app/b.db; woodward units package shop.toml --deb -o /run 2>&1");
     assert!(listed.contains("woodward-tree-shop/app/lib/release"), "{listed}");
+    assert!(listed.contains("woodward-tree-shop/app/b.db"), "{listed}");
     assert!(!listed.contains("woodward-tree-shop/app/a.db"), "{listed}");
 }

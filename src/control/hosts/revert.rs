@@ -17,6 +17,7 @@ use super::protocol::Revert;
 use super::staged::Staged;
 use crate::control::message::ApiError;
 use crate::plan::Plan;
+use crate::plan::files::has_db_name;
 use crate::runtime::changes::store::stored_files;
 use crate::tree::named_files::{
     ChangedPath, Hashing, LeftOut, Recorded, describe_refused_rollback,
@@ -144,7 +145,12 @@ fn kept_files(
 
         // Files that have appeared since the last copy are this host's data.
         let removable = files.zip(running.files(root)).map(|(files, running)| {
-            running.into_keys().filter(|name| !files.contains_key(name)).collect::<BTreeSet<_>>()
+            // A revision of release 0.10 lists no `*.db` file, even if its services need some.
+            let lists_db_files = files.keys().any(|name| has_db_name(name));
+            let is_later = |name: &PathBuf| {
+                !files.contains_key(name) && (lists_db_files || !has_db_name(name))
+            };
+            running.into_keys().filter(is_later).collect::<BTreeSet<_>>()
         });
         let compared = Replacement::compare(file, root, &listing, &left_out, removable.as_ref());
         all.push(compared.map_err(|error| cannot_write(root, &error))?);

@@ -43,7 +43,7 @@ impl Staged {
 
     /// Returns what must happen to the named paths, once the tree has been read.
     pub(super) fn replacements(&self) -> Result<Replacements, ApiError> {
-        Replacements::plan(std::mem::take(&mut *self.replacements.locked()))
+        Replacements::plan_apply(std::mem::take(&mut *self.replacements.locked()))
     }
 }
 

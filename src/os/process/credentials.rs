@@ -31,6 +31,7 @@ const MAX_INSTALLED: usize = 256;
 
 /// The names and contents of a service's credentials. It has no `Debug`, so that it cannot be
 /// logged.
+#[derive(PartialEq)]
 pub(crate) struct Secrets(Vec<(String, Vec<u8>)>);
 
 impl Secrets {

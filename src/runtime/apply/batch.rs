@@ -250,13 +250,7 @@ impl Batch {
         for proposal in self.proposals.iter_mut().filter(|proposal| proposal.is_from_disk) {
             let tree = proposal.source.id.clone();
             let Some(ledger) = stored.ledgers.get(&tree) else { continue };
-            let (_, files) = self.earlier.named_files(&tree).unwrap_or_default();
             proposal.find_stale_steps(ledger, &self.earlier);
-
-            let Some(current) = ledger.current() else { continue };
-            if let Some(text) = proposal.note_on_presumed_data(&files, current.origin.at) {
-                self.data_notes.push(notice(&tree, text));
-            }
         }
 
         if !self.changes_only_limits {
@@ -274,7 +268,9 @@ impl Batch {
         if self.proposals.iter().any(|proposal| proposal.plan.failover.is_some()) {
             handle.saved.check_sharing(&self.terms.save)?;
         }
-        Ok(self.check_next_start(&handle.saved)?)
+        self.announce_moves(&running);
+        self.check_next_start(&handle.saved)?;
+        self.check_directories()
     }
 }
 
@@ -326,6 +322,7 @@ impl Applier<'_> {
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
         self.runtime.wait_for_compared_files().await;
+        self.compare_credentials(&mut batch).await?;
 
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
         for proposal in proposals.iter_mut() {

@@ -2,9 +2,11 @@
 //! tree.
 
 use std::cell::LazyCell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use woodward_engine::Gen;
 
 use super::Refused;
 use crate::plan::{ChildPath, Plan, diff, sockets};
@@ -66,6 +68,8 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) expected: Option<String>,
     /// Whether its preview also finds out what the services would wait for.
     pub(in crate::runtime) explains_waits: bool,
+    /// The running services whose credentials differ from their sources.
+    pub(in crate::runtime) outdated_credentials: Vec<(String, Gen)>,
 }
 
 /// Why a tree was read.
@@ -108,6 +112,7 @@ impl Proposal {
             is_joined: false,
             expected: None,
             explains_waits: false,
+            outdated_credentials: Vec::new(),
         }
     }
 

@@ -1,17 +1,10 @@
-//! Says that a change cannot deploy or restore the code of services that do not name their `files`,
-//! or code that has the name of data.
+//! Says that a change cannot deploy or restore the code of services that do not name their `files`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{Proposal, Purpose};
 use crate::plan::{Plan, WorkerPlan, diff};
-use crate::tree::named_files::Recorded;
-use crate::util::secrets::hide;
-use crate::util::values::list_first;
-
-/// A note names at most this many files.
-const MAX_NAMED: usize = 5;
 
 /// Returns whether a service runs code from this host's disk, and does not name it. A one-shot
 /// loads its code at each run.
@@ -26,22 +19,6 @@ fn has_unnamed_code(worker: &WorkerPlan) -> bool {
 }
 
 impl Proposal {
-    /// Returns one line for the client, if files that were written `since` the `running` revision
-    /// are left out because of their names. It blocks on the file system.
-    pub(super) fn note_on_presumed_data(&self, running: &Recorded, since: u64) -> Option<String> {
-        let files = self.named().presumed_data(running, since);
-        if files.is_empty() {
-            return None;
-        }
-
-        let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        let text = format!(
-            "changed, but taken for data because of the suffix: {}; to deploy such a file, name it in `files`; to end this note, keep it in one of the `directories`",
-            list_first(&names, MAX_NAMED)
-        );
-        Some(hide(&self.plan.secrets, &text))
-    }
-
     /// Returns one line for the client, if the outcome could be mistaken for a deploy or a rollback
     /// of code. `is_idle` is whether an apply has no purpose that woodward can see.
     pub(super) fn note_on_unnamed_code(

@@ -479,6 +479,10 @@ impl Changes {
             Ok(checked) => checked,
             Err(refusal) => {
                 let invalid = if refusal.failure.code == Code::Config { invalid } else { None };
+                let invalid = invalid.or_else(|| {
+                    let unknown = Configuration::new(String::new(), Cause::Apply, String::new());
+                    Some((refusal.tree.as_deref()?.to_owned(), unknown))
+                });
                 return self.refuse(id, refusal, invalid).await;
             }
         };

@@ -16,7 +16,7 @@ use super::super::apply::{
     What, applied_event, digest,
 };
 use super::super::changes::machine::Revision;
-use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
+use super::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan, instantiate, outline};
@@ -62,6 +62,7 @@ impl Dispatcher {
             expected,
             revision,
             explains_waits,
+            outdated_credentials,
             ..
         } = proposal;
 
@@ -78,10 +79,16 @@ impl Dispatcher {
         // A restart helps these services only if the files on disk are those of the new plan.
         let with_other_files =
             if has_checked_files { self.running_other_files() } else { Vec::new() };
+        // A service that has restarted since the comparison has read its credentials again.
+        let with_old_credentials: Vec<String> = outdated_credentials
+            .into_iter()
+            .filter_map(|(path, generation)| self.live.contains_key(&generation).then_some(path))
+            .collect();
+        let outdated = [&with_other_files[..], &with_old_credentials[..]].concat();
         let to_reload: HashSet<&str> =
-            with_other_files.iter().map(|it| ChildPath::new(it).planned()).collect();
+            outdated.iter().map(|it| ChildPath::new(it).planned()).collect();
 
-        let instances = self.replan_instances(&plan, purpose, &with_other_files)?;
+        let instances = self.replan_instances(&plan, purpose, &outdated)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
         // A new key makes the engine retry what the last apply has parked, since the fix may be
         // outside the tree file.
@@ -119,7 +126,8 @@ impl Dispatcher {
         let prospects = self.foresee(&id, &plan, apply, is_new)?;
 
         let mut forecast = self.forecast(&id, &plan, &instances, prospects);
-        started_files::add_reason(&mut forecast, &with_other_files);
+        add_reason(&mut forecast, &with_other_files, "files");
+        add_reason(&mut forecast, &with_old_credentials, "credentials");
         // The digest is checked in the same turn as the change is made, so nothing can come between
         // them.
         forecast.digest = digest::check_tree(expected.as_deref(), dry, || {
@@ -518,6 +526,18 @@ fn expected_trials(
     trials.extend(not_run.into_iter().map(|path| (path, Trial::Next)));
     trials.extend(already_run.into_iter().map(|path| (path, Trial::AlreadyRun)));
     trials
+}
+
+/// Gives `key` as the reason for the restart of these services, although its value is unchanged.
+fn add_reason(forecast: &mut Forecast, services: &[String], key: &str) {
+    let services: HashSet<&String> = services.iter().collect();
+    for path in forecast.paths.iter_mut().filter(|it| it.what == What::Restart) {
+        let has_reason = path.changed.iter().any(|it| it.change.key == key);
+        if !has_reason && services.contains(&path.path) {
+            let change = Change { key: key.to_owned(), effect: Effect::Restart };
+            path.changed.push(Changed { change, place: None });
+        }
+    }
 }
 
 /// Returns the changed keys that cause a restart, for each path that has such keys.

@@ -57,6 +57,9 @@ impl Dispatcher {
                 });
                 let _ = answer.send(paths);
             }
+            ApplyStep::InstalledCredentials { plan, answer } => {
+                let _ = answer.send(self.installed_credentials(&plan));
+            }
             ApplyStep::Unfinished { tree, answer } => {
                 let rows = self
                     .engine

@@ -14,9 +14,9 @@ use ractor::ActorRef;
 use tokio::sync::oneshot;
 use woodward_engine::{Exit, Gen, Reply, Verb};
 
-use crate::plan::WorkerPlan;
+use crate::plan::{Plan, WorkerPlan};
 use crate::record::events::fact::FactLine;
-use crate::runtime::apply::{ApplyResponse, Forecast, Proposal, Refused};
+use crate::runtime::apply::{ApplyResponse, Forecast, InstalledCredentials, Proposal, Refused};
 use crate::runtime::embedding::dynamic::Addition;
 use crate::runtime::recovery::applied::OtherFiles;
 use crate::runtime::worker::WorkerEvent;
@@ -117,6 +117,8 @@ pub(in crate::runtime) enum ApplyStep {
     AwaitComparisons(oneshot::Sender<()>),
     /// The result of such a comparison for each service, and the senders that have waited for it.
     Compared { results: Vec<(String, Option<OtherFiles>)>, waiting: Vec<oneshot::Sender<()>> },
+    /// Lists the credentials of the running services that this plan would leave as they are.
+    InstalledCredentials { plan: Arc<Plan>, answer: oneshot::Sender<Vec<InstalledCredentials>> },
     /// Takes a tree out of the stored configuration.
     Remove {
         tree: String,

@@ -24,6 +24,7 @@
 mod apply;
 mod apply_steps;
 mod busy;
+mod credentials;
 pub(super) mod deadlines;
 mod devices;
 mod dynamic;

@@ -12,8 +12,6 @@ use woodward_engine::Gen;
 
 use super::Dispatcher;
 use crate::plan::ChildPath;
-use crate::plan::diff::{Change, Effect};
-use crate::runtime::apply::{Changed, Forecast, What};
 use crate::runtime::changes::drift::Drift;
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::runtime::plans::running_plan::WorkerRef;
@@ -133,16 +131,5 @@ impl Dispatcher {
             .filter(|(path, it)| is_running(it) || it.is_other_release && self.is_parked(path))
             .map(|(path, _)| path.clone())
             .collect()
-    }
-}
-
-/// Gives the key `files` as the reason for the restart of these services, whose paths are sorted.
-pub(super) fn add_reason(forecast: &mut Forecast, services: &[String]) {
-    for path in forecast.paths.iter_mut().filter(|it| it.what == What::Restart) {
-        let has_reason = path.changed.iter().any(|it| it.change.key == "files");
-        if !has_reason && services.binary_search(&path.path).is_ok() {
-            let change = Change { key: "files".to_owned(), effect: Effect::Restart };
-            path.changed.push(Changed { change, place: None });
-        }
     }
 }

@@ -14,7 +14,6 @@ mod digest;
 mod git;
 mod index;
 mod origin;
-mod presumed_data;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -47,6 +46,8 @@ pub(crate) use index::Checksum;
 pub(crate) use index::{ChangedPath, Checksums, describe_refused_rollback, list_paths};
 use index::{Index, IndexWriter};
 use origin::Origin;
+#[cfg(feature = "full")]
+pub(crate) use walk::is_data;
 pub(crate) use walk::{Found, LeftOut, walk};
 
 /// The directories in which woodward keeps its own state.

@@ -48,6 +48,8 @@ fn the_digest_covers_names_contents_and_the_right_to_execute() {
     fs::set_permissions(dir.join("app/other.py"), fs::Permissions::from_mode(0o755))
         .expect("a mode");
     assert_is_new();
+    write(dir, "app/camera.db", "record(ai, \"temperature\") {}");
+    assert_is_new();
     symlink(elsewhere.path().join("app"), dir.join("lib")).expect("a link");
     assert_is_new();
     write(elsewhere.path(), "app/main.py", "three");
@@ -64,7 +66,7 @@ fn data_caches_version_control_and_configuration_are_left_out() {
         "uploads/a",
         "out",
         "out.1",
-        "app/a.db",
+        "app/a.db.1",
         "app/b.log.2",
         ".git/HEAD",
         "app/__pycache__/a.pyc",
@@ -80,6 +82,8 @@ fn data_caches_version_control_and_configuration_are_left_out() {
     for name in side_files.iter() {
         write(dir, name, "data");
     }
+    write(dir, "app/a.db", "SQLite format 3\0");
+    write(dir, "app/empty.db", "");
     write(dir, "env", "A=2");
     write(dir, "t.d/layer.toml", "intensity = 9");
     for (target, link) in

@@ -3,16 +3,34 @@
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::plan::files::{archived_from, has_data_name, is_disposable, is_litter, rotated_from};
+use crate::plan::files::{
+    archived_from, has_data_name, has_db_name, is_disposable, is_litter, rotated_from,
+};
 use crate::safe_path::{self, Directory, Entry};
 use crate::tree::describe_io_error;
 use crate::util::input::hang;
 use crate::util::input::limits::{NAMED_FILES, NAMED_SIZE, NESTING};
 use crate::util::sort::StableSort;
+
+/// How much of a `*.db` file is read to tell text from a database.
+const TEXT_SAMPLE: u64 = 4096;
+
+/// Returns whether a file is a database, a log or the like. It blocks on the file system.
+pub(crate) fn is_data(path: &Path) -> bool {
+    has_data_name(path) || has_db_name(path) && !is_plain_text(path)
+}
+
+/// An empty file does not count, because SQLite's is empty until its first write.
+fn is_plain_text(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read =
+        safe_path::open_regular(path).and_then(|it| it.take(TEXT_SAMPLE).read_to_end(&mut start));
+    read.is_ok() && !start.is_empty() && !start.contains(&0)
+}
 
 /// The paths that are not code, even if they are in a named directory.
 #[derive(Debug, Default)]
@@ -37,13 +55,14 @@ impl LeftOut {
         LeftOut { paths: paths.into_iter().chain(resolved).collect(), counts_archives: false }
     }
 
-    /// Returns whether an entry of a named directory is left out, because of its path or its name.
+    /// Returns whether an entry of a named directory is left out. It blocks on the file system.
     pub(crate) fn has(&self, path: &Path) -> bool {
         let is_rotated = || rotated_from(path).is_some_and(|log| self.paths.contains(&log));
-        let is_log = |log: PathBuf| self.paths.contains(&log) || has_data_name(&log);
+        let is_log =
+            |log: PathBuf| self.paths.contains(&log) || has_data_name(&log) || has_db_name(&log);
         let is_archive = || !self.counts_archives && archived_from(path).is_some_and(is_log);
         self.paths.contains(path)
-            || has_data_name(path)
+            || is_data(path)
             || is_litter(path)
             || is_rotated()
             || is_archive()

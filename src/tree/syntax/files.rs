@@ -97,7 +97,6 @@ impl Files {
     }
 
     /// Puts an overlay in front of the disk.
-    #[cfg(feature = "full")]
     pub(crate) fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
         Files { overlay: Some(overlay), ..self }
     }

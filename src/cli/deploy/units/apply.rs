@@ -69,6 +69,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     update.check(&manager, args.now && !args.dry_run)?;
     update.check_id(&place)?;
+    update.check_directory(&place)?;
     if !args.dry_run {
         update.check_permitted(&place)?;
     }

@@ -58,6 +58,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let mut report = Report::new(rendered);
     report.mark_accepted(&update.asked.accept);
     update.check(&manager, args.now)?;
+    if args.now {
+        update.check_directory(&place)?;
+    }
     update.check_permitted(&place)?;
     if let Some(refused) = strict_failure(rendered, update.asked.strict) {
         report.print(rendered, args.json)?;

@@ -11,6 +11,7 @@ use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, enablement};
+use crate::tree::moved;
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
 use crate::units::private_environment;
@@ -105,6 +106,23 @@ impl Update {
         Err(Failure::new(Code::Failed, error).hint(format!(
             "nothing was written; to rename the tree, run woodward units remove{scope} {old}, which stops it, and then units install"
         )))
+    }
+
+    /// Fails if the tree was installed from another directory, and the move would change a service.
+    /// `--dir` declares where the tree runs, wherever its file is read.
+    pub(super) fn check_directory(&self, place: &UnitDir) -> Result<(), Failure> {
+        let tree = &*self.rendered.plan.tree.id;
+        let Some(owned) = place.manifest().trees.get(tree) else { return Ok(()) };
+        if self.asked.dir.is_some() {
+            return Ok(());
+        }
+
+        let scope = if self.asked.user_scope { " --user-scope" } else { "" };
+        let remedy = format!(
+            "run woodward units remove{scope} {tree}, move its data, and install the new file"
+        );
+        let options = self.asked.tree_options(&self.rendered.options.vars);
+        moved::check(Path::new(&owned.source), &self.asked.tree, &options, &remedy)
     }
 
     /// Warns about the drop-ins of the units that are no longer in the tree.

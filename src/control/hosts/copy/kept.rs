@@ -134,7 +134,7 @@ impl Kept {
         self.states()?.iter().skip(COUNT).try_for_each(fs::remove_file)
     }
 
-    pub(super) fn copied(&self) -> BTreeSet<PathBuf> {
+    fn copied(&self) -> BTreeSet<PathBuf> {
         read_json(&self.0.join("copied")).unwrap_or_default()
     }
 
@@ -142,15 +142,47 @@ impl Kept {
         read_json(&self.0.join("modes")).unwrap_or_default()
     }
 
+    /// Records the names of the files that are being copied, or that the host has already.
+    pub(super) fn note_names(&self, listing: &Listing) -> io::Result<()> {
+        let mut names = self.copied();
+        if listing.names().all(|name| names.contains(name)) {
+            return Ok(());
+        }
+
+        names.extend(listing.names().cloned());
+        atomic_file::create_directory(&self.0, 0o700)?;
+        atomic_file::replace(&self.0.join("copied"), serde_json::to_vec(&names)?, PRIVATE)
+    }
+
     /// Records the names and the modes of the files that are being copied.
     pub(super) fn note_copy(&self, listing: &Listing) -> io::Result<()> {
-        let mut names = self.copied();
-        names.extend(listing.names().cloned());
-        atomic_file::replace(&self.0.join("copied"), serde_json::to_vec(&names)?, PRIVATE)?;
+        self.note_names(listing)?;
 
         let modes: BTreeMap<_, _> =
             listing.files.iter().map(|(name, (mode, _))| (name, mode)).collect_map();
         atomic_file::replace(&self.0.join("modes"), serde_json::to_vec(&modes)?, PRIVATE)
+    }
+}
+
+/// The paths that were ever copied for one tree. A file counts whichever named path it came with,
+/// because named paths may be nested, and may change from one release to the next.
+pub(super) struct Copied<'t> {
+    tree_file: &'t Path,
+    /// The records that have been read, by named path.
+    names: BTreeMap<PathBuf, BTreeSet<PathBuf>>,
+}
+
+impl Copied<'_> {
+    pub(super) fn of(tree_file: &Path) -> Copied<'_> {
+        Copied { tree_file, names: BTreeMap::new() }
+    }
+
+    pub(super) fn has(&mut self, path: &Path) -> bool {
+        path.ancestors().any(|named| {
+            let read = || Kept::of(self.tree_file, named).copied();
+            let names = self.names.entry(named.to_owned()).or_insert_with(read);
+            path.strip_prefix(named).is_ok_and(|name| names.contains(name))
+        })
     }
 }
 

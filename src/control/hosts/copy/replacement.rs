@@ -1,7 +1,8 @@
 //! Decides how a named path on this host becomes what a listing says.
 //!
 //! Only the files that differ are replaced. The others, and the directories that stay, are not
-//! touched, so they keep their owners, modes, capabilities and other attributes.
+//! touched, so they keep their owners, modes, capabilities and other attributes. A file that woodward
+//! has never copied is never removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::exchange::{Exchanged, open_directory};
+use super::kept::Copied;
 use super::{Kept, Listing, Scan, below};
 use crate::control::hosts::install::{cannot_write, real_path};
 use crate::control::message::ApiError;
@@ -20,7 +22,9 @@ use crate::plan::files::normalize;
 use crate::safe_path;
 use crate::tree::named_files::LeftOut;
 use crate::util::input::limits::COPY_SIZE;
+use crate::util::report::Code;
 use crate::util::sort::CollectMap;
+use crate::util::values::list_first;
 
 /// How many changed files of a path the check names.
 const MAX_LISTED: usize = 10;
@@ -38,6 +42,8 @@ pub(in crate::control::hosts) struct Replacement {
     pub(super) wanted: Listing,
     /// The files that are part of the digest, but that belong to this host.
     foreign: BTreeSet<PathBuf>,
+    /// Whether the path contains the tree file. It then has other things too, such as other trees.
+    has_tree_file: bool,
     /// Whether it brings kept files back, whose modes are those that they had on this host.
     is_restore: bool,
     changed: BTreeSet<PathBuf>,
@@ -94,13 +100,10 @@ impl Replacement {
         let mut wanted = listing.clone();
         wanted.retain(&|name| !name.ancestors().any(|above| present.others.contains(above)));
 
-        // The directory of a tree file also has other things, such as other trees.
-        let has_tree_file = real_path(tree_file).starts_with(&root);
-        let copied = (has_tree_file || removable.is_some()).then(|| kept.copied());
+        let mut copied = Copied::of(tree_file);
         let is_foreign = |name: &&PathBuf| {
-            let is_own = copied.as_ref().is_none_or(|copied| copied.contains(*name))
-                && removable.is_none_or(|removable| within(removable, name).next().is_some());
-            !wanted.has(name) && !is_own
+            let is_removable = || removable.is_none_or(|all| within(all, name).next().is_some());
+            !(wanted.has(name) || is_removable() && copied.has(&below(named, name)))
         };
         let foreign: BTreeSet<PathBuf> =
             present.listing.names().filter(is_foreign).cloned().collect();
@@ -144,6 +147,7 @@ impl Replacement {
             before: present.listing.digest(),
             after: result.digest(),
             left_out: left_out.clone(),
+            has_tree_file: real_path(tree_file).starts_with(&root),
             root,
             kept,
             present,
@@ -152,6 +156,13 @@ impl Replacement {
             is_restore: removable.is_some(),
             changed,
         })
+    }
+
+    /// Returns the files that the sender lacks, and that are neither data nor from an earlier copy.
+    fn unknown_files(&self) -> impl Iterator<Item = PathBuf> {
+        let is_unknown =
+            |name: &&PathBuf| !self.has_tree_file && self.present.listing.files.contains_key(*name);
+        self.foreign.iter().filter(is_unknown).map(|name| below(&self.root, name))
     }
 
     /// Adds the paths at or below `name` that are each replaced or removed with one rename.
@@ -242,6 +253,26 @@ impl Replacement {
 pub(in crate::control::hosts) struct Replacements(Vec<(Replacement, Vec<PathBuf>)>);
 
 impl Replacements {
+    /// Plans the steps of an apply. Fails if the host has files that may be either uploads, which
+    /// must stay, or deleted code that another tool has installed, which must go.
+    pub(in crate::control::hosts) fn plan_apply(
+        all: Vec<Replacement>,
+    ) -> Result<Replacements, ApiError> {
+        let unknown: BTreeSet<PathBuf> = all.iter().flat_map(Replacement::unknown_files).collect();
+        if unknown.is_empty() {
+            return Replacements::plan(all);
+        }
+
+        let names: Vec<String> = unknown.iter().map(|path| path.display().to_string()).collect();
+        let error = format!(
+            "cannot copy the code: the host has files that you lack and that woodward has not copied: {}",
+            list_first(&names, MAX_LISTED)
+        );
+        Err(ApiError::with_code(Code::Config, error).hint(
+            "list the directories of uploads and caches in `directories`, and delete the other files on the host",
+        ))
+    }
+
     /// Plans the steps.
     pub(in crate::control::hosts) fn plan(
         mut all: Vec<Replacement>,
@@ -300,6 +331,12 @@ impl Replacements {
         }
 
         exchanged.commit()?;
+
+        // The sender has vouched for these files, so a later apply may remove them. Without the
+        // record that apply is only refused, which is no reason to fail this one.
+        for (one, _) in self.0.iter().filter(|(one, steps)| steps.is_empty() && !one.is_restore) {
+            let _ = one.kept.note_names(&one.wanted);
+        }
         Ok(exchanged)
     }
 

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 
 use super::references::{References, collect_tree_files};
 use crate::plan::Plan;
-use crate::plan::files::{has_data_name, is_litter, normalize};
+use crate::plan::files::{is_litter, normalize};
 use crate::safe_path;
 use crate::tools::systemd::unit_dir::file_error;
+use crate::tree::named_files::is_data;
 use crate::util::report::{Code, Failure};
 
 pub(super) type Paths = BTreeSet<PathBuf>;
@@ -182,7 +183,7 @@ impl Contents {
     }
 
     fn is_data(&self, path: &Path) -> bool {
-        self.written.contains(path) || has_data_name(path)
+        self.written.contains(path) || is_data(&self.here.join(path))
     }
 
     /// Lists the files as they are installed in `there`, followed by those that are left out.
