@@ -58,6 +58,7 @@ async fn start(os: &Os, generation: u64) {
             working_directory: None,
             enters_directory_first: false,
             directories: Vec::new(),
+            directory_mode: None,
             stdin: Stdin::Null,
             resources: Default::default(),
             sandbox: Default::default(),

@@ -37,7 +37,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::control::target::Target;
-use crate::daemon::trees::{Trees, plans, variable};
+use crate::daemon::trees::{Trees, admit, options, variable};
 use crate::daemon::{self, trial};
 use crate::os::stage;
 use crate::record::log_search::filter;
@@ -209,7 +209,9 @@ fn parse_daemon(args: Arguments) -> Result<daemon::Args, Failure> {
 
 fn check(args: Arguments) -> Result<Code, Failure> {
     let mut line = CommandLine::parse(args, &["var"], &["init"])?;
-    let (plans, warnings) = plans(&trees(&mut line)?)?;
+    let trees = trees(&mut line)?;
+    let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
+    let (plans, warnings) = admit(files, &options(&trees), &[], &[])?;
     let services: usize = plans.iter().map(|plan| plan.workers.len()).sum();
     let output: String = warnings.iter().map(|warning| format!("{warning}\n")).collect();
     report::print(&format!("{output}{services} services, no errors\n"));

@@ -23,9 +23,9 @@ use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Refused, Setting, Settings};
 use crate::tree::named_files::{self, Hashing};
 use crate::tree::syntax::head;
-use crate::tree::{Files, Options};
+use crate::tree::{self, Files, Options};
 use crate::util::atomic_file;
-use crate::util::diagnostic::Diagnostic;
+use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::task::spawn_blocking;
 
@@ -59,7 +59,8 @@ pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Loads the applied trees, and fails if taking them over would move a service.
+/// Loads the applied trees, and fails if taking them over would move a service, or if their
+/// files are refused.
 fn load_for_trial(
     applied: Applied,
     settings: &Settings,
@@ -67,10 +68,35 @@ fn load_for_trial(
     let may_move = applied.has_earlier_defaults();
     let applied = applied.with_trees(settings::boot::all_directories(Some(settings)));
     let (plans, warnings) = load_applied_trees(&applied)?;
+    check_files_on_disk(&applied, &plans)?;
     if may_move {
         super::moved_services::check(&applied, &plans)?;
     }
     Ok((plans, warnings))
+}
+
+/// Fails if this binary would refuse the files of the `running` trees at their next start. Files
+/// with errors are not judged, because no release would start them.
+fn check_files_on_disk(applied: &Applied, running: &[Plan]) -> Result<(), Failure> {
+    let given = applied.start_command().map(StartCommand::files_now).unwrap_or_default();
+    let mut errors = Vec::new();
+    for Source { file, vars, .. } in applied.sources() {
+        let options = Options { vars: vars.clone(), ..applied.options() };
+        let reading = tree::read_without_keys(file, &options);
+        if reading.plan.is_some() {
+            let diagnostics = reading.admit(trees::pointer_to(file, &given), running).diagnostics;
+            let refusals = diagnostics.iter().filter(|it| it.severity == Severity::Error);
+            errors.extend(refusals.map(Diagnostic::to_string));
+        }
+    }
+
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let errors = errors.join("\n");
+    let message = format!("the next start would refuse these tree files:\n{errors}");
+    Err(Failure::new(Code::Config, message)
+        .hint("correct the files, run woodward apply, and repeat the upgrade"))
 }
 
 fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
@@ -95,12 +121,14 @@ pub(super) async fn load_initial_trees(
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
     let running = !found.is_empty();
-    let mut earlier = Applied::kept(&args.run)
-        .map(|applied| applied.with_trees(settings::boot::all_directories(settings)));
+    let kept = Applied::kept(&args.run);
+    let had_earlier_defaults = kept.as_ref().is_some_and(Applied::has_earlier_defaults);
+    let mut earlier =
+        kept.map(|applied| applied.with_trees(settings::boot::all_directories(settings)));
     if let Some(earlier) = &mut earlier
         && (running || earlier.is_ours())
     {
-        *environment_warnings = resume_environment(earlier, args, found);
+        *environment_warnings = resume_environment(earlier, args, found, had_earlier_defaults);
     }
     if let Some(applied) = &earlier
         && applied.is_ours()
@@ -191,7 +219,9 @@ async fn load_from_disk(
     }
 
     let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
-    let (mut plans, mut warnings) = match trees::read(with_vars, &options) {
+    let in_effect = taken_over.map(Applied::plans).unwrap_or_default();
+    let admitted = trees::admit(with_vars, &options, &args.trees.files, &in_effect);
+    let (mut plans, mut warnings) = match admitted {
         Ok(read) => read,
         Err(mut failure) => {
             let options = Options { vars: args.trees.vars.clone(), ..options };
@@ -250,8 +280,13 @@ async fn load_from_disk(
 }
 
 /// Gives a run that this daemon continues its environment. Prints and returns the warnings about
-/// lost or changed variables.
-fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Vec<String> {
+/// lost or changed variables. A daemon with the defaults of 0.10 gave all variables to every user.
+fn resume_environment(
+    applied: &mut Applied,
+    args: &Args,
+    found: &[Found],
+    had_earlier_defaults: bool,
+) -> Vec<String> {
     let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment, found);
     let problems = [
         ("lack these variables of the previous woodward", unrecovered.lost),
@@ -259,6 +294,9 @@ fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Ve
     ];
 
     let mut warnings = Vec::new();
+    if had_earlier_defaults {
+        warnings.extend(applied.describe_withheld_variables());
+    }
     for (problem, names) in problems.iter().filter(|(_, names)| !names.is_empty()) {
         warnings.push(format!(
             "services that start from now on {problem}: {}; if a service needs one of them, set it in the tree \

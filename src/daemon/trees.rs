@@ -6,8 +6,9 @@ use std::path::{Component, Path, PathBuf};
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::settings::{Refused, Settings};
+use crate::tree::syntax::head::follow_pointer;
 pub(crate) use crate::tree::syntax::head::{is_id, literal_tree_id};
-use crate::tree::{self, Options};
+use crate::tree::{self, Options, Reading};
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::pluralize;
@@ -53,14 +54,37 @@ pub(crate) fn read<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
 ) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+    read_with(files, options, &|_, reading| reading)
+}
+
+/// Like [`read`], for files on the disk that are about to take effect. `given` are the paths by
+/// which they were named, and `running` are the plans in effect.
+pub(crate) fn admit<'t>(
+    files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
+    options: &Options,
+    given: &[PathBuf],
+    running: &[Plan],
+) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+    read_with(files, options, &|file, reading| reading.admit(pointer_to(file, given), running))
+}
+
+/// Returns the pointer file among `given` that stands for `file`, or else `file` itself.
+pub(super) fn pointer_to<'p>(file: &'p Path, given: &'p [PathBuf]) -> &'p Path {
+    let pointer = given.iter().find(|given| *given != file && follow_pointer(given) == file);
+    pointer.map_or(file, PathBuf::as_path)
+}
+
+fn read_with<'t>(
+    files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
+    options: &Options,
+    judge: &dyn Fn(&Path, Reading) -> Reading,
+) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let mut plans: Vec<Plan> = Vec::new();
     let mut all = Vec::new();
     for (file, vars) in files {
         let options = Options { vars: vars.to_vec(), ..options.clone() };
-        let (plan, diagnostics) = match tree::load(file, &options) {
-            Ok((plan, diagnostics)) => (Some(plan), diagnostics),
-            Err(diagnostics) => (None, diagnostics),
-        };
+        let Reading { plan, diagnostics, .. } =
+            judge(file, tree::read_without_keys(file, &options));
         all.extend(diagnostics);
         plans.extend(plan);
     }

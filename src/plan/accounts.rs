@@ -5,6 +5,9 @@
 //! and `/etc/group` itself.
 
 use std::io;
+use std::sync::LazyLock;
+
+use nix::unistd::geteuid;
 
 /// A user account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,14 @@ pub use name_service::{group, groups_of, login, user, user_numbered};
 /// Returns the user with this UID if `text` is a number, and otherwise the user with this name.
 pub(crate) fn user_by_name_or_id(text: &str) -> io::Result<Option<User>> {
     text.parse().map_or_else(|_| user(text), user_numbered)
+}
+
+/// Returns whether `user` is the name or the UID of the user that this process runs as.
+pub(crate) fn is_own(user: &str) -> bool {
+    // A tree may have thousands of services, and the name service may be slow.
+    static OWN_NAME: LazyLock<String> = LazyLock::new(|| name_or_id(geteuid().as_raw()));
+
+    user.parse().map_or_else(|_| user == *OWN_NAME, |uid: u32| uid == geteuid().as_raw())
 }
 
 /// Returns the name of a user, or the UID as text if the lookup fails.

@@ -154,8 +154,8 @@ pub struct Container {
     pub mounts: Vec<String>,
     /// The published ports, each of the form `HOST:INSIDE`.
     pub ports: Vec<String>,
-    /// The network. The default is the host's network, or the runtime's default network if ports
-    /// are published.
+    /// The network. With published ports, the default is the runtime's. A revision that 0.10 has
+    /// stored may have neither, and then gets the host's network.
     pub network: Option<String>,
     /// Whether the root file system is read-only.
     pub read_only: bool,

@@ -321,6 +321,13 @@ impl WorkerPlan {
         self.working_directory.as_ref().filter(|_| !self.has_default_directory)
     }
 
+    /// Returns the mode of the `directories` that are created on a disk. It is `None` for a
+    /// container, whose directories belong to woodward's user and must stay open to the image's.
+    pub(crate) fn directory_mode(&self) -> Option<u32> {
+        let mode = self.identity.umask.map_or(0o750, |umask| 0o755 & !umask);
+        self.container.is_none().then_some(mode)
+    }
+
     /// Returns the keys that are typed to stop the service.
     pub(crate) fn stop_input(&self) -> Option<&str> {
         self.console.as_ref()?.stop_input.as_deref()
@@ -403,6 +410,8 @@ pub enum Passes {
     /// All variables.
     #[default]
     All,
+    /// Only `PATH`, the locale and `TZ`. This is the default for a service with another user.
+    Basic,
     /// No variables.
     None,
     /// Only the named variables.

@@ -39,7 +39,7 @@ pub(super) enum Right {
 
 /// A user other than root and woodward's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Account(u32);
+pub(super) struct Account(pub(super) u32);
 
 impl Account {
     /// Returns the owner of a file, unless that is a trusted user.
@@ -48,6 +48,12 @@ impl Account {
     }
 
     pub fn may(self, right: Right, handle: &Handle) -> bool {
+        self.may_with_groups(right, handle, &[])
+    }
+
+    /// Like [`Account::may`], for a process that also has these `groups`.
+    pub fn may_with_groups(self, right: Right, handle: &Handle, groups: &[u32]) -> bool {
+        let is_in_group = |gid: u32| groups.contains(&gid) || self.is_in_group(gid);
         let file = &handle.metadata;
         // With an access control list, the bits of the group are the most that any entry grants.
         let by_group = (file.mode() >> 3) & right as u32 != 0;
@@ -64,15 +70,15 @@ impl Account {
 
         // An entry can also deny a right that all others have.
         let Some(list) = access_control_list(handle) else {
-            if by_group != by_others && self.is_in_group(file.gid()) {
+            if by_group != by_others && is_in_group(file.gid()) {
                 return by_group;
             }
             return by_others;
         };
         let own = list.iter().find(|(tag, _, id)| *tag == ACL_USER && *id == self.0);
         let of_group = |(tag, _, id): &&(u16, u16, u32)| match *tag {
-            ACL_GROUP_OBJ => self.is_in_group(file.gid()),
-            ACL_GROUP => self.is_in_group(*id),
+            ACL_GROUP_OBJ => is_in_group(file.gid()),
+            ACL_GROUP => is_in_group(*id),
             _ => false,
         };
         let entries: Vec<_> = match own {

@@ -21,7 +21,7 @@ use super::links::ForeignLinks;
 use super::refusal;
 
 /// Linux also follows at most this many links.
-const MAX_LINKS: u32 = 40;
+pub(super) const MAX_LINKS: u32 = 40;
 /// A directory that is younger than this counts as new, even if another start has already put files
 /// into it.
 const NEW_AGE: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    fn open(directory: impl AsFd, name: &OsStr, flags: OFlag) -> io::Result<Handle> {
+    pub fn open(directory: impl AsFd, name: &OsStr, flags: OFlag) -> io::Result<Handle> {
         Handle::new(
             openat(directory, name, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty())?
                 .into(),

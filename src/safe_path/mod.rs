@@ -17,6 +17,7 @@ mod account;
 mod directory;
 mod entry;
 mod links;
+mod service_user;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ use std::path::Path;
 
 pub(crate) use directory::{Directory, NewDirectories};
 pub(crate) use entry::{Accept, Entry};
+pub(crate) use service_user::{Opening, ServiceUser};
 
 use crate::util::input::{self, Silence, limits};
 use account::Account;

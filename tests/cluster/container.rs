@@ -19,7 +19,7 @@ fn a_container_moves_with_its_tree() {
     let tree = format!(
         "id = \"t\"\n[failover]\nnodes = [\"h1\", \"h2\", \"h3\"]\ntiming = {}\nfailback = \"manual\"\n\
          [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"4711\"]\nshutdown = \"1s\"\n\
-         container = {{ rootfs = {:?}, engine = \"runc\" }}\n",
+         container = {{ rootfs = {:?}, network = \"host\", engine = \"runc\" }}\n",
         timing(),
         root.path()
     );

@@ -47,7 +47,7 @@ vars = {{ image = "localhost/small", pull = "missing" }}
 [[child]]
 id        = "s"
 command   = ["/bin/sh", "-c", "trap exit TERM; /bin/busybox sleep 1000 & wait"]
-container = {{ engine = "ENGINE", image = "${{image}}", options = ['--pull=${{pull}}'{insecure}] }}
+container = {{ engine = "ENGINE", image = "${{image}}", network = "host", options = ['--pull=${{pull}}'{insecure}] }}
 "#
     ));
     host.bed.wait_until_up();
@@ -135,7 +135,7 @@ vars.image = "localhost/small"
 [[child]]
 id        = "s"
 command   = ["/bin/sh", "-c", "trap exit TERM; /bin/busybox sleep 1000 & wait"]
-container = { engine = "ENGINE", image = "${image}", options = ['--tls-verify=false'] }
+container = { engine = "ENGINE", image = "${image}", network = "host", options = ['--tls-verify=false'] }
 "#,
     );
     host.bed.wait_until_up();

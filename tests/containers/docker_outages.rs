@@ -250,7 +250,7 @@ fn check_notes_a_container_that_podman_takes_from_docker() {
     let has_note = |engine: &str| {
         bed.write(
             "t.toml",
-            &format!("id = 't'\n[[child]]\nid = 'db'\ncontainer = {{ image = 'db'{engine} }}\n"),
+            &format!("id = 't'\n[[child]]\nid = 'db'\ncontainer = {{ image = 'db', network = 'host'{engine} }}\n"),
         );
         let output = bed
             .command()

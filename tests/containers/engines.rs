@@ -158,7 +158,7 @@ id        = "s"
 shutdown  = "50s"
 command   = ["/bin/sh", "-c", "trap exit TERM; echo it runs; /bin/busybox sleep 1000 & wait"]
 ready     = {{ log = "it runs", within = "5s" }}
-container = {{ engine = "ENGINE", image = "127.0.0.1:{port}/slow", options = [{options}] }}
+container = {{ engine = "ENGINE", image = "127.0.0.1:{port}/slow", network = "host", options = [{options}] }}
 "#
     ));
     wait_for_answer(&host, &["status", "t/s"], "pulling the image");

@@ -20,7 +20,7 @@ shutdown = "55s"
 id = "s"
 shutdown = "50s"
 command = ["sh", "-c", "trap 'echo it was asked; exit 0' TERM; echo it listens; while :; do busybox sleep 0.05; done"]
-container = { image = "analysis", engine = "podman" }
+container = { image = "analysis", network = "host", engine = "podman" }
 "#;
 
 /// Makes podman keep its files in the directory of the test, and returns the environment that it
@@ -233,31 +233,31 @@ environment       = { MODE = "fast" }
 environment_file  = "site.env"
 limits            = { nofile = 64 }
 ready             = { exec = ["busybox", "test", "-e", "/data/crab"] }
-container         = { image = "analysis", engine = "podman", mounts = ["${dir}/site/data:/data:ro"] }
+container         = { image = "analysis", network = "host", engine = "podman", mounts = ["${dir}/site/data:/data:ro"] }
 
 [[child]]
 id        = "code"
 restart   = "temporary"
 command   = ["sh", "-c", "exit 7"]
-container = { image = "analysis", engine = "podman" }
+container = { image = "analysis", network = "host", engine = "podman" }
 
 [[child]]
 id        = "asked"
 shutdown  = "50s"
 command   = ["sh", "-c", "trap 'echo asked as its image wants it; exit 0' INT; echo it listens; sleep 1000 & wait"]
-container = { image = "analysis", engine = "podman", options = ["--stop-signal=SIGINT"] }
+container = { image = "analysis", network = "host", engine = "podman", options = ["--stop-signal=SIGINT"] }
 
 [[child]]
 id        = "runtime"
 restart   = "temporary"
 command   = ["sh", "-c", "echo it is $MODE; exit 8"]
 environment = { MODE = "small" }
-container = { rootfs = "${dir}/root", engine = "runc" }
+container = { rootfs = "${dir}/root", network = "host", engine = "runc" }
 
 [[child]]
 id        = "missing"
 restart   = "temporary"
-container = { image = "localhost/nothing", engine = "podman", options = ["--pull=never"] }
+container = { image = "localhost/nothing", network = "host", engine = "podman", options = ["--pull=never"] }
 "#;
     let tree = site.0.write("tree.toml", text);
     let root = site.0.path().join("root/bin");
@@ -289,7 +289,7 @@ fn a_slow_runtime_leaves_no_dead_container_despite_a_short_timeout() {
     let mut site = Site::new();
     site.wrap_podman("case \" $* \" in *' rm '*) sleep 1.2 ;; esac");
     let tree = "id = \"t\"\nshutdown = \"1s\"\n[[child]]\nid = \"s\"\nshutdown = \"1s\"\ncommand = \"sleep 1000\"\n\
-        container = { image = \"analysis\", engine = \"podman\" }\n";
+        container = { image = \"analysis\", network = \"host\", engine = \"podman\" }\n";
     let tree = site.0.write("tree.toml", tree);
     site.run(&[tree.display().to_string()]);
     site.0.wait_until_up();
@@ -389,7 +389,7 @@ fn a_short_lived_runtime_helper_is_not_mistaken_for_the_container() {
         "tree.toml",
         "id = \"t\"\n[[child]]\nid = \"s\"\nrestart = \"temporary\"\n\
          command = [\"sh\", \"-c\", \"busybox sleep 2; exit 8\"]\n\
-         container = { rootfs = \"${dir}/root\", engine = \"runc\" }\n",
+         container = { rootfs = \"${dir}/root\", network = \"host\", engine = \"runc\" }\n",
     );
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
     bed.run_with(&[tree.display().to_string()], |command| command.env("PATH", &path));

@@ -22,6 +22,7 @@ ready.log = "marks:"
 [child.container]
 image   = "localhost/store"
 engine  = "ENGINE"
+network = "host"
 mounts  = ["${dir}/bound:/bound"]
 options = ["-v", "/option", "--mount=type=volume,dst=/mount"]
 "#;

@@ -174,6 +174,7 @@ impl Daemon {
             working_directory: None,
             enters_directory_first: false,
             directories: Vec::new(),
+            directory_mode: None,
             stdin: Stdin::Null,
             resources: Default::default(),
             sandbox: Default::default(),

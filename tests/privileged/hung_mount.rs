@@ -157,7 +157,7 @@ fn every_kind_of_path_delays_only_its_own_service() {
         ("program", "command = \"SHARE/bin/serve\"".to_owned()),
         ("search", "command = \"serve\"\nenvironment.PATH = \"SHARE/bin:/usr/bin:/bin\"".to_owned()),
         ("hook", format!("{sleep}\nbefore_start = [[\"SHARE/bin/true\"]]")),
-        ("socket", format!("{sleep}\nlisten = [{{ unix = \"SHARE/listen.sock\" }}]")),
+        ("socket", format!("{sleep}\nlisten = [{{ unix = \"SHARE/listen.sock\", mode = \"0666\" }}]")),
         ("ready-unix", format!("{sleep}\nready.unix = \"SHARE/ready.sock\"")),
         ("ready-file", "command = [\"sh\", \"-c\", \"date >SHARE/ready; exec sleep 1000\"]\nready.file = \"SHARE/ready\"".to_owned()),
     ];

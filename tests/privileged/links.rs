@@ -203,7 +203,7 @@ fn lines(key: ServiceKey, path: &str, server: &str) -> String {
         (Some("ready"), _) => "within = '1h', ",
         (Some("health" | "busy"), _) => "every = '200ms', ",
         (Some("output" | "stderr"), _) => "user = 'nobody', max_size = '1K', ",
-        (Some("listen"), _) => "user = 'nobody', ",
+        (Some("listen"), _) => "user = 'nobody', mode = '0666', ",
         _ => "",
     };
     samples::lines(key, &value)
@@ -518,7 +518,7 @@ fn links_that_appear_while_a_service_runs_are_refused() {
     let before = describe(&private);
 
     let log = "output = { file = '${dir}/own/log', max_size = '1K' }";
-    let listen = "listen = [{ unix = '${dir}/own/socket', user = 'nobody' }]";
+    let listen = "listen = [{ unix = '${dir}/own/socket', mode = '0666', user = 'nobody' }]";
     run(
         &mut bed,
         &format!(
@@ -746,7 +746,7 @@ fn check_and_apply_refuse_a_link_before_anything_is_stopped() {
         "environment_file = '@'",
         "output.file = '@'",
         "credentials.key = '@'",
-        "listen = [{ unix = '@' }]",
+        "listen = [{ unix = '@', mode = '0666' }]",
         "files = '@'",
         "directories = ['@']",
     ];

@@ -2,6 +2,7 @@
 
 mod control_socket;
 mod disks;
+mod exposure;
 mod hung_mount;
 mod installer;
 mod links;

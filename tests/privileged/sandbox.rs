@@ -343,7 +343,7 @@ fn a_sandboxed_service_keeps_its_descriptors_pid_and_limits() {
     let output = dir.path().join("said");
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nharden = \"strict\"\nready.fd = 4\nlimits.nofile = 77\numask = \"0027\"\n\
-         directories = [\"{}\"]\nworking_directory = \"{}\"\nlisten = [{{ unix = \"{file}\" }}]\n\
+         directories = [\"{}\"]\nworking_directory = \"{}\"\nlisten = [{{ unix = \"{file}\", mode = \"0666\" }}]\n\
          command = [\"sh\", \"-c\", 'echo $LISTEN_PID $$ $LISTEN_FDS $(ulimit -n) $(umask) > said; ls /proc/$$/fd >> said; \
          echo >&4; exec sleep 1000']\n",
         dir.path().display(),

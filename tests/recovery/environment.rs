@@ -76,8 +76,11 @@ fn a_new_keeper_has_the_variables_that_an_apply_has_referred_to() {
 
 #[test]
 fn a_variable_is_not_recovered_from_the_service_of_another_user_as_root() {
-    let mut bed =
-        Bed::up_with(&format!("{SERVICE}user = 'nobody'\nworking_directory = '/'"), "X_MODE", "1");
+    let mut bed = Bed::up_with(
+        &format!("{SERVICE}user = 'nobody'\npass_environment = true\nworking_directory = '/'"),
+        "X_MODE",
+        "1",
+    );
     replace_keeper(&mut bed, &[("X_MODE", "2")]);
     bed.wait("the warning", |bed| {
         bed.output().lines().any(|it| it.contains("other values") && it.contains("X_MODE"))

@@ -236,7 +236,7 @@ fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
     let file = bed.path().join("s.sock");
     drop(std::os::unix::net::UnixListener::bind(&file).expect("a socket can be bound"));
     let tree = format!(
-        "id = \"t\"\ninitial_start = \"fail\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\nlisten = [{{ unix = \"{}\" }}]\n",
+        "id = \"t\"\ninitial_start = \"fail\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\nlisten = [{{ unix = \"{}\", mode = \"0666\" }}]\n",
         file.display()
     );
     let run = |bed: &mut Bed| {
@@ -272,7 +272,7 @@ fn the_process_that_holds_an_address_is_named_as_root() {
         &format!("#!/bin/sh\nexec {isolated} python3 -c '{holder}' {:?} \"$@\"\n", program()),
     );
     let tree = format!(
-        "id = \"t\"\ninitial_start = \"fail\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\nlisten = [{{ unix = {file:?} }}]\n"
+        "id = \"t\"\ninitial_start = \"fail\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\nlisten = [{{ unix = {file:?}, mode = \"0666\" }}]\n"
     );
 
     bed.set_program(&launcher);
@@ -290,7 +290,7 @@ fn a_new_keeper_recovers_sockets_from_the_running_service() {
     let file = bed.path().join("s.sock");
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nbackoff = {{ immediate = 0, first = \"10m\", max = \"10m\" }}\n\
-         listen = [{{ stream = \"{address}\" }}, {{ name = \"u\", unix = \"{}\" }}]\n{}",
+         listen = [{{ stream = \"{address}\" }}, {{ name = \"u\", unix = \"{}\", mode = \"0666\" }}]\n{}",
         file.display(),
         server(0)
     );
@@ -318,7 +318,7 @@ fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nstop.kill = \"process\"\n\
          backoff = {{ immediate = 0, first = \"10m\", max = \"10m\" }}\n\
-         listen = [{{ stream = \"{address}\" }}, {{ name = \"u\", unix = \"{}\" }}]\n{}",
+         listen = [{{ stream = \"{address}\" }}, {{ name = \"u\", unix = \"{}\", mode = \"0666\" }}]\n{}",
         file.display(),
         server_after(job, 0)
     );
@@ -360,7 +360,7 @@ fn libsystemd_finds_the_sockets_inside_a_sandbox() {
     let file = sockets.path().join("s.sock").display().to_string();
     let bed = strict_umask::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nharden = \"strict\"\noutput = \"inherit\"\nready.log = \"found\"\n\
-         listen = [{{ name = \"web\", stream = \"{address}\" }}, {{ name = \"u\", unix = \"{file}\" }}]\n\
+         listen = [{{ name = \"web\", stream = \"{address}\" }}, {{ name = \"u\", unix = \"{file}\", mode = \"0666\" }}]\n\
          command = [\"python3\", \"-c\", '''\nimport ctypes, time\ns = ctypes.CDLL(\"libsystemd.so.0\")\n\
          names = ctypes.POINTER(ctypes.c_char_p)()\nn = s.sd_listen_fds_with_names(0, ctypes.byref(names))\n\
          inet = s.sd_is_socket_inet(3, 0, 1, 1, ctypes.c_uint16({port}))\n\

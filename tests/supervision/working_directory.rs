@@ -41,7 +41,7 @@ fn services_and_their_relative_paths_begin_in_the_directory_of_the_root_file() {
     let bed = prepared(
         "id = 't'\n[[child]]\nid = 'a'\ncommand = './app'\ndirectories = ['data']\n\
          before_start = [['touch', 'hooked']]\nready.file = 'data/ready'\noutput.file = 'a.log'\n\
-         listen = [{ unix = 'a.sock' }]\n\
+         listen = [{ unix = 'a.sock', mode = '0600' }]\n\
          [[child]]\nid = 'b'\ncommand = 'sleep 1000'\nworking_directory = 'sub'\n\
          [[child]]\nid = 'part'\ninclude = 'sub/part.toml'\n",
     );

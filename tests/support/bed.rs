@@ -17,6 +17,8 @@ use serde_json::Value;
 
 /// The environment variable that marks every process of a [`Bed`]. Its value is the test directory.
 const MARKER_VARIABLE: &str = "WOODWARD_BED";
+/// The same mark for a service with another user, which inherits little more than the locale.
+const LOCALE_MARKER_VARIABLE: &str = "LC_WOODWARD_BED";
 
 /// The program that was built with the tests. Only this build supports the fault injection hooks.
 const TEST_BUILD: &str = env!("CARGO_BIN_EXE_woodward");
@@ -235,6 +237,7 @@ impl Bed {
             .envs(self.hooks.iter().map(|(name, value)| (name, value)))
             .env("SSH_TTY", format!("/dev/pts/{}", LOGINS.fetch_add(1, Ordering::Relaxed)))
             .env(MARKER_VARIABLE, self.path())
+            .env(LOCALE_MARKER_VARIABLE, self.path())
             .env("WOODWARD_SOCKET", self.socket())
             .env("WOODWARD_SETTINGS", self.settings.as_deref().unwrap_or(Path::new("/dev/null")))
             .current_dir(self.path())
@@ -433,14 +436,15 @@ impl Bed {
     }
 
     fn processes(&self) -> Vec<i32> {
-        let mark = format!("{MARKER_VARIABLE}={}", self.path().display());
+        let marks = [MARKER_VARIABLE, LOCALE_MARKER_VARIABLE]
+            .map(|name| format!("{name}={}", self.path().display()).into_bytes());
         let numbers = fs::read_dir("/proc")
             .expect("/proc is there")
             .filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
         numbers
             .filter(|pid: &i32| {
                 let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-                environment.split(|b| *b == 0).any(|entry| entry == mark.as_bytes())
+                environment.split(|b| *b == 0).any(|entry| marks.iter().any(|mark| entry == mark))
             })
             .collect()
     }

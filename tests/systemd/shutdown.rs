@@ -163,7 +163,7 @@ fn service_that_stops(id: &str, units: &str) -> String {
 
 #[test]
 fn at_a_shutdown_a_hook_can_stop_a_mount_and_docker_and_the_other_mounts_keep_their_order() {
-    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", network = \"host\", engine = \"docker\" }\n";
     let hook = service_that_stops("hook", "/mnt/my-data docker vpn");
     let bed = Systemd::up(&format!("{TREE}{container}{hook}"), unchanged);
     let mounts =
@@ -210,7 +210,7 @@ fn at_a_shutdown_the_hooks_of_two_trees_do_not_wait_for_each_other() {
 
 #[test]
 fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
-    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let container = "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", network = \"host\", engine = \"docker\" }\n";
     let bed = Systemd::up(&format!("{TREE}{container}"), unchanged);
     // Only the unit's name and state matter here. The virtual machine has the real engine.
     service(&bed, "docker", "ExecStartPre=sleep 1\nExecStart=sleep 1000");

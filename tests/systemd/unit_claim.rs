@@ -65,8 +65,10 @@ fn units_do_not_start_a_tree_that_woodward_runs() {
 
 #[test]
 fn refused_units_leave_the_socket_of_the_running_copy_alone() {
-    let bed =
-        Systemd::up(&(tree("t", 1001) + "listen = [{ unix = \"/run/a.sock\" }]\n"), unchanged);
+    let bed = Systemd::up(
+        &(tree("t", 1001) + "listen = [{ unix = \"/run/a.sock\", mode = \"0666\" }]\n"),
+        unchanged,
+    );
     bed.sh(&format!("systemctl start woodward && woodward units install {FILE} --mode native"));
     assert_eq!(units_of(&bed, 1001), "woodward.service");
     let inode = bed.sh("stat -c %i /run/a.sock");

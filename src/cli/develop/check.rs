@@ -152,11 +152,12 @@ struct Checked {
 /// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program
 /// can run.
 fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Checked {
-    let tree::Reading { plan, diagnostics, .. } = if for_daemon {
+    let reading = if for_daemon {
         tree::read_without_keys(file, options)
     } else {
         tree::read_with_tasks(file, options, false).0
     };
+    let tree::Reading { plan, diagnostics, .. } = reading.admit(file, []);
     let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
 
     let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();

@@ -59,7 +59,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
     let mut options = Options { vars: args.vars.clone(), ..boot::tree_options() };
     let id = match head::tree_id(&file, &options) {
         Some(id) => id,
-        None => load(&file, &options)?.tree.id.to_string(),
+        None => load(&file, &file, &options)?.tree.id.to_string(),
     };
     crate::tools::systemd::claim::Claims::read().take(&id, false)?;
     let entry = choose_entry(&file, &id)?;
@@ -93,7 +93,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
         options.environment.entry(name).or_insert(value);
     }
 
-    let plan = keep_variables(args, &file, &id, &mut options, running)?;
+    let plan = keep_variables(args, &file, &entry, &id, &mut options, running)?;
     let environment = needed_environment(&plan, &options);
     let json = format!("{:#}\n", serde_json::json!(environment));
     boot_unit::write(&boot::environment_file(&entry), &json, 0o600)?;
@@ -171,8 +171,10 @@ fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
     }
 }
 
-fn load(file: &Path, options: &Options) -> Result<Plan, Failure> {
-    let loaded = tree::load(file, options).map_err(|diagnostics| {
+/// Loads the tree in `file` as a boot would that finds `entry` in the `trees` directory.
+fn load(file: &Path, entry: &Path, options: &Options) -> Result<Plan, Failure> {
+    let reading = tree::read_without_keys(file, options).admit(entry, []);
+    let loaded = reading.into_result().map_err(|diagnostics| {
         for diagnostic in &diagnostics {
             print_stderr(diagnostic);
         }
@@ -245,6 +247,7 @@ fn as_entered(directory: PathBuf, environment: &Environment, file: &Path) -> Pat
 fn keep_variables(
     args: &Args,
     file: &Path,
+    entry: &Path,
     id: &str,
     options: &mut Options,
     running: Option<(&Client, &Endpoint)>,
@@ -283,7 +286,7 @@ fn keep_variables(
     }
 
     options.vars = saved::overlay(&kept, args.vars.clone());
-    let plan = load(file, options)?;
+    let plan = load(file, entry, options)?;
     if !args.vars.is_empty() {
         saved::store_variables(state.as_deref(), id, &args.vars)?;
     }

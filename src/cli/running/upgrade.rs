@@ -9,7 +9,10 @@ use crate::cli::deploy::cluster::Membership;
 use crate::control::client::{Client, Endpoint, replaceable_daemon_pid, routes};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
+use crate::os::clock;
 use crate::plan::accounts;
+use crate::record::events::typed::Notice;
+use crate::record::format::printable;
 use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
 use crate::tools::systemd::generator::kept_modes;
 use crate::util::report::{Code, Failure, end, print, print_stderr};
@@ -68,6 +71,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 
     for endpoint in client.endpoints() {
         let membership = Membership::of(&client, endpoint);
+        let began = clock::wall();
         wait.waiting_for(format!("the daemon to test {}", file.display()));
         let asked = client.follow(endpoint, routes::upgrade(&file), |_| Ok(()));
         let lives =
@@ -118,6 +122,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             "{trees}: woodward {before} replaced by {after}, daemon pid {}\n",
             daemon.pid
         ));
+        print_environment_warnings(&client, endpoint, began);
     }
 
     // A daemon that does not respond was not upgraded.
@@ -125,6 +130,14 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         left_out(silent.clone().into());
     }
     Ok(code)
+}
+
+/// Repeats what the new daemon has logged about variables that services no longer get.
+fn print_environment_warnings(client: &Client, endpoint: &Endpoint, since: u64) {
+    let events = client.call(endpoint, routes::events("")).unwrap_or_default();
+    for event in events.iter().filter(|it| it.at >= since && it.part::<Notice<'_>>().environment) {
+        print_stderr(format_args!("warning: {}", printable(&event.text)));
+    }
 }
 
 /// Tells root which users have daemons of their own. Root does not search their directories for

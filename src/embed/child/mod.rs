@@ -72,6 +72,8 @@ pub struct Work {
     worker: spec::Worker,
     /// The check closures, each with its name in the plan.
     checks: Vec<(String, CheckFn)>,
+    /// The names of the variables that were set for the service, and not inherited.
+    set_variables: Vec<String>,
 }
 
 /// Implemented by the kinds of child that can have readiness and health checks: those of

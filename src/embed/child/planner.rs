@@ -171,7 +171,7 @@ impl Planner {
         child: &Child<K>,
         work: &Work,
     ) -> Result<spec::Kind, BuildError> {
-        let Work { mut plan, mut worker, checks } = work.clone();
+        let Work { mut plan, mut worker, checks, .. } = work.clone();
         if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
             && !probe.repeats()
         {

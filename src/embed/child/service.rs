@@ -9,8 +9,8 @@ use woodward_engine::spec::{self, Shutdown};
 
 use super::{Child, Process, Service, Work};
 use crate::plan::probe_options::MemoryMark;
-use crate::plan::{Resources, Sandbox, WorkerPlan};
-use crate::tree::{is_login_variable, is_private_variable, is_session_variable};
+use crate::plan::{Resources, Sandbox, WorkerPlan, accounts};
+use crate::tree::{is_basic_variable, is_login_variable, is_private_variable};
 use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
@@ -49,7 +49,7 @@ impl Child<Process> {
             ..spec::Worker::default()
         };
         let shutdown = Shutdown::Time(Duration::from_secs(5));
-        Child::with_kind(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
+        Child::with_kind(id, Process(Work { plan, worker, ..Work::default() }), shutdown)
     }
 
     /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can
@@ -129,6 +129,7 @@ impl Child<Process> {
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
         let name = name.into();
         let value = value.into();
+        self.kind.0.set_variables.push(name.clone());
         let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
         environment.retain(|(known, _)| *known != name);
         environment.push((name, value));
@@ -139,8 +140,9 @@ impl Child<Process> {
     /// Runs the service as this user, given by name or number, with that user's groups. Unless it
     /// is the program's own user, the program must run as root.
     ///
-    /// The service gets that user's `HOME`, `USER`, `LOGNAME` and `SHELL`, and does not inherit the
-    /// variables of the program's login session.
+    /// The service gets that user's `HOME`, `USER`, `LOGNAME` and `SHELL`. As another user than the
+    /// program's, it inherits only `PATH`, the locale and `TZ`. Pass other variables with
+    /// [`Service::env`].
     ///
     /// # Examples
     /// ```
@@ -148,18 +150,17 @@ impl Child<Process> {
     ///
     /// let camera = Service::new("camera", ["camerad"]).user("observer");
     /// ```
-    pub fn user(self, user: impl Into<String>) -> Service {
+    pub fn user(mut self, user: impl Into<String>) -> Service {
         let user = user.into();
-        let is_own = std::env::var("USER").is_ok_and(|own| own == user);
-        let is_personal =
-            |name: &str| is_login_variable(name) || is_session_variable(name) && !is_own;
-        let personal: Vec<_> =
-            crate::os::own_environment().filter(|(name, _)| is_personal(name)).collect();
+        let is_own = accounts::is_own(&user);
+        let is_inherited =
+            |name: &str| if is_own { !is_login_variable(name) } else { is_basic_variable(name) };
 
-        self.plan(|plan| {
-            Arc::make_mut(&mut plan.environment).retain(|variable| !personal.contains(variable));
-            plan.identity.user = Some(user);
-        })
+        let Work { plan, set_variables, .. } = &mut self.kind.0;
+        Arc::make_mut(&mut plan.environment)
+            .retain(|(name, _)| is_inherited(name) || set_variables.contains(name));
+        plan.identity.user = Some(user);
+        self
     }
 
     /// Sets the signal that asks the service to stop. The default is SIGTERM.

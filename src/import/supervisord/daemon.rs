@@ -105,7 +105,7 @@ impl<'a> Importer<'a> {
             let user = self.expand_for_run(entry, names);
             if user != "root" && user != "0" {
                 root.set("defaults.user", string(&user));
-                self.note_login_variables(entry);
+                self.keep_environment(entry, root, "defaults.pass_environment");
                 self.daemon.user = Some(user);
             }
         }

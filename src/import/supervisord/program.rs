@@ -354,7 +354,7 @@ impl<'a> Importer<'a> {
                 );
             }
             node.set("user", string(&user));
-            self.note_login_variables(entry);
+            self.keep_environment(entry, node, "pass_environment");
         }
         let umask = self.whole_variable(section, "umask", names).or_else(|| {
             self.parse(section, "umask", names, None, |text| {
@@ -366,9 +366,12 @@ impl<'a> Importer<'a> {
         }
     }
 
-    pub(super) fn note_login_variables(&mut self, user: &IniValue) {
+    /// Sets `key` so that programs with this `user` inherit the environment, as under supervisord.
+    /// A file that runs without an import needs no key for that.
+    pub(super) fn keep_environment(&mut self, user: &IniValue, node: &mut Node, key: &str) {
         let why = "with this key, woodward sets HOME, USER, LOGNAME and SHELL for that user, unless `environment` sets them; supervisord passes on its own";
         if self.direct.is_none() {
+            node.set(key, "true");
             self.note_once(&user.location, "user", why);
         }
     }

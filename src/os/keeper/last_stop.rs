@@ -186,6 +186,7 @@ impl StopInstructions {
             // Only trees inside programs have a last stop, and they have no default directory.
             enters_directory_first: false,
             directories: Vec::new(),
+            directory_mode: None,
             stdin: Stdin::Null,
             resources: self.resources.clone(),
             sandbox: self.sandbox.clone(),

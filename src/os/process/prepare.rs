@@ -51,7 +51,8 @@ fn make_directories_now(program: &Program) -> Result<bool, SpawnError> {
     if !program.directories.iter().all(|path| hang::is_safe(path)) {
         return Ok(false);
     }
-    program::make_directories(&program.directories, &program.identity).map(|()| true)
+    program::make_directories(&program.directories, &program.identity, program.directory_mode)
+        .map(|()| true)
 }
 
 /// Creates the missing `directories` without blocking the event loop.
@@ -61,7 +62,8 @@ pub(in crate::os) async fn make_directories(program: &Arc<Program>) -> Result<()
     }
     let paths: Vec<&Path> = program.directories.iter().map(PathBuf::as_path).collect();
     let its = program.clone();
-    let make = move || program::make_directories(&its.directories, &its.identity);
+    let make =
+        move || program::make_directories(&its.directories, &its.identity, its.directory_mode);
     hang::in_background("directories", &paths, make).await
 }
 

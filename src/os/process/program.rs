@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::unistd::{Gid, Uid};
 use woodward_keeper::image::{self, Ids, Image, Step};
 use woodward_keeper::wire::KILLED_ON_ENTRY;
@@ -211,7 +212,13 @@ fn find_group(text: &str) -> Result<u32, SpawnError> {
 
 /// Creates the missing directories, owned by the user of `identity`. Below a bare mount point
 /// nothing is created, but the mount point itself is, because a hook may be about to mount it.
-pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<(), SpawnError> {
+///
+/// The directories get `mode`, but their parents do not.
+pub fn make_directories(
+    directories: &[PathBuf],
+    identity: &Identity,
+    mode: Option<u32>,
+) -> Result<(), SpawnError> {
     for directory in directories.iter().filter(|d| !d.is_dir()) {
         let step = |source| directory_error(directory, source);
         // Resolve the user first. Existing directories are never changed, so one that was created
@@ -219,17 +226,38 @@ pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<
         let ids = resolve_ids(identity)?;
         let bare = BareMounts::read();
         let target = bare.above(directory).map_or(directory, |point| &point.path);
-        let set_up = |made: &File, is_last: bool| match &ids {
-            Some(ids) if is_last && target == directory => {
-                fchown(made, Some(ids.uid), Some(ids.gid))
+        let set_up = |made: &File, is_last: bool| {
+            let is_named = is_last && target == directory;
+            if is_named && let Some(mode) = mode {
+                set_mode_on_disk(made, mode)?;
             }
-            Some(_) => make_public(made),
-            None => Ok(()),
+            match &ids {
+                Some(ids) if is_named => fchown(made, Some(ids.uid), Some(ids.gid)),
+                Some(_) => make_public(made),
+                None => Ok(()),
+            }
         };
         safe_path::directory(target, Some(NewDirectories { device: None, set_up: &set_up }))
             .map_err(step)?;
     }
     Ok(())
+}
+
+/// Sets the mode of a new directory, unless it is on a tmpfs. Such a directory is new at every boot,
+/// and usually has a socket that other users must reach.
+fn set_mode_on_disk(directory: &File, mode: u32) -> io::Result<()> {
+    if fstatfs(directory)?.filesystem_type() == TMPFS_MAGIC {
+        return Ok(());
+    }
+
+    let inherited = directory.metadata()?.permissions().mode() & libc::S_ISGID;
+    match directory.set_permissions(fs::Permissions::from_mode(mode | inherited)) {
+        // On a file system such as FAT, the mount options decide the modes.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::EOPNOTSUPP)) => {
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Creates a directory and its parents with mode 755 regardless of the umask, so that other users
@@ -456,7 +484,7 @@ mod tests {
         let data = [bed.path().join("data")];
         let identity =
             Identity { user: Some("nobody-of-this-name".to_owned()), ..Identity::default() };
-        let made = make_directories(&data, &identity);
+        let made = make_directories(&data, &identity, None);
         assert!(matches!(made, Err(SpawnError::NoUser(_))), "{made:?}");
         assert!(!data[0].exists(), "it would be there, and root's, when the user is known");
     }

@@ -34,6 +34,7 @@ fn program(path: &str, command: &[&str]) -> Program {
         working_directory: None,
         enters_directory_first: false,
         directories: Vec::new(),
+        directory_mode: None,
         stdin: Stdin::Null,
         resources: Default::default(),
         sandbox: Default::default(),

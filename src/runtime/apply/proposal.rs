@@ -183,6 +183,7 @@ pub(super) fn rebind(
             // The new values may select a file that has not been read before.
             options = with(applied.options());
             (reading, keys) = tree::read_for_apply(&source.file, &options);
+            reading = reading.admit(&source.file, running.iter().map(Arc::as_ref));
         }
         let errors: String =
             reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
@@ -440,6 +441,7 @@ fn read_proposal(
     let options = applied.options();
     let options = Options { vars: all, files: options.files.hashing(Hashing::Strict), ..options };
     let (reading, keys) = tree::read_for_apply(&shown, &options);
+    let reading = reading.admit(given, running.iter().map(Arc::as_ref));
     let errors = reading
         .diagnostics
         .iter()

@@ -270,12 +270,20 @@ impl Applied {
             }
         }
 
-        let unrecovered = self.environment.recover(own, &services);
-        if plans.values().any(|plan| plan.passes == Passes::All) {
-            unrecovered
-        } else {
-            Unrecovered { has_other_zone: unrecovered.has_other_zone, ..Unrecovered::default() }
+        let mut unrecovered = self.environment.recover(own, &services);
+        let passes = |passes: Passes| plans.values().any(|plan| plan.passes == passes);
+        if !passes(Passes::All) {
+            let passes_basic = passes(Passes::Basic);
+            for names in [&mut unrecovered.lost, &mut unrecovered.changed] {
+                names.retain(|name| passes_basic && tree::is_basic_variable(name));
+            }
         }
+        unrecovered
+    }
+
+    /// Returns a warning about the variables that services with another user do not inherit.
+    pub(crate) fn describe_withheld_variables(&self) -> Option<String> {
+        self.environment.describe_withheld(self.workers().values())
     }
 
     /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is
@@ -518,15 +526,20 @@ impl Applied {
         Options { files: Files::as_seen(self.seen.clone()), ..self.options() }
     }
 
-    /// Returns the workers of this configuration's plans, by path.
-    fn workers(&self) -> BTreeMap<String, WorkerPlan> {
+    /// Returns the plans of the saved copies.
+    pub(crate) fn plans(&self) -> Vec<Plan> {
         let plan = |source: &Source| {
             let options = Options { vars: source.vars.clone(), ..self.options_as_seen() };
             tree::load(&source.file, &options).ok()
         };
-        let plans = self.sources.iter().filter_map(plan);
-        plans
-            .flat_map(|(plan, _)| plan.workers)
+        self.sources.iter().filter_map(plan).map(|(plan, _)| plan).collect()
+    }
+
+    /// Returns the workers of this configuration's plans, by path.
+    fn workers(&self) -> BTreeMap<String, WorkerPlan> {
+        self.plans()
+            .into_iter()
+            .flat_map(|plan| plan.workers)
             .map(|worker| (worker.path.clone(), worker))
             .collect_map()
     }

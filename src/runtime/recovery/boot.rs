@@ -83,7 +83,7 @@ pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 impl StartCommand {
     /// Returns the files that this command would be given if it ran again. It blocks on the file
     /// system.
-    pub(in crate::runtime) fn files_now(&self) -> Vec<PathBuf> {
+    pub(crate) fn files_now(&self) -> Vec<PathBuf> {
         let installed =
             self.directory.as_deref().and_then(|directory| tree_files_in(directory).ok());
         installed.unwrap_or_else(|| self.files.clone())
@@ -170,7 +170,7 @@ impl<'a> NextStart<'a> {
                 )
                 .hint("remove the file, or give each tree its own id"))
             } else {
-                self.load(&file, id, &options)
+                self.load(installed, &file, id, &options)
                     .and_then(|plan| check(&plan).and_then(|()| add(&mut valid, plan)))
             };
             let Err(failure) = result else { continue };
@@ -191,14 +191,22 @@ impl<'a> NextStart<'a> {
         invalid
     }
 
-    fn load(&self, file: &Path, id: &str, options: &Options) -> Result<Plan, Failure> {
+    /// Loads the tree in `file`, for which `installed` stands.
+    fn load(
+        &self,
+        installed: &Path,
+        file: &Path,
+        id: &str,
+        options: &Options,
+    ) -> Result<Plan, Failure> {
         let mut vars = self.variables_of(id);
         let obsolete = self.saved.obsolete_variables(id, file, options);
         let is_saved_now =
             |name: &String| self.variables.get(id).into_iter().flatten().any(|(it, _)| it == name);
         vars.retain(|(name, _)| !obsolete.contains(name) || is_saved_now(name));
 
-        let loaded = tree::load(file, &Options { vars, ..options.clone() });
+        let reading = tree::read_without_keys(file, &Options { vars, ..options.clone() });
+        let loaded = reading.admit(installed, []).into_result();
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {
             let first =
                 diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);

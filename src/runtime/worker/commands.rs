@@ -22,6 +22,7 @@ pub(in crate::runtime) fn program(
         working_directory: plan.working_directory.clone(),
         enters_directory_first: plan.has_default_directory,
         directories: plan.directories.clone(),
+        directory_mode: plan.directory_mode(),
         stdin: plan.stdin,
         resources: plan.cgroup_limits(),
         sandbox: plan.sandbox.clone(),

@@ -16,6 +16,9 @@ pub struct Args {
     /// Group that owns the directories [default: the user's group]
     #[arg(long)]
     group: Option<String>,
+    /// Octal mode of the directories, unless they are on a tmpfs [default: 0755 less the umask]
+    #[arg(long, value_parser = |text: &str| u32::from_str_radix(text, 8))]
+    mode: Option<u32>,
     /// Directories to create
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
@@ -25,7 +28,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let identity =
         Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
-    let made = os::make_directories(&args.directories, &identity);
+    let made = os::make_directories(&args.directories, &identity, args.mode);
     made.map_err(|error| {
         Failure::new(Code::Failed, format!("cannot create all directories: {error}"))
     })?;

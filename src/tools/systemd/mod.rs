@@ -46,6 +46,8 @@ pub struct Rendered {
     /// Warnings about the tree. Warnings about this host are included only if the units are meant
     /// for it.
     pub warnings: Vec<Diagnostic>,
+    /// The facts that decide whether the units may be installed.
+    pub admission: crate::tree::Admission,
 }
 
 /// Returns the path of the running woodward binary.

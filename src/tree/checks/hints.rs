@@ -231,7 +231,7 @@ const FORMS: &[(&[&str], &str, &str)] = &[
     (&["test"], "misses", r#"give the command without CMD: `health.exec = "pg_isready -q"`"#),
     (&["port", "ports", "expose"], "container",
         r#"a process opens its port itself, and `ready.tcp = 8080` waits for it; a container needs `container = { image = "nginx", ports = ["8080:80"] }`"#),
-    (&["volumes", "mounts"], "container", r#"set `container = { image = "nginx", mounts = ["/srv/www:/www"] }`"#),
+    (&["volumes", "mounts"], "container", r#"set `container = { image = "nginx", ports = ["8080:80"], mounts = ["/srv/www:/www"] }`"#),
     (&["networks", "networkmode"], "container", r#"set `container = { image = "nginx", network = "host" }`"#),
     (&["build"], "container", r#"build the image first, and set `container.image = "localhost/web"`"#),
     (&["deploy", "resources"], "memory_max", r#"set limits on the service, such as `memory_max = "512M"` and `cpu_quota = "50%"`"#),

@@ -1,6 +1,7 @@
 //! Rules that relate several keys, warnings, and suggestions for mistakes.
 
 pub(super) mod access;
+pub(super) mod admission;
 pub(super) mod advice;
 pub(super) mod hints;
 pub(super) mod mounts;

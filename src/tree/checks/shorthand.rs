@@ -94,7 +94,7 @@ fn suggest_socket(element: &Value) -> Option<String> {
     let address = match &element.data {
         Data::Integer(port @ 1..=65_535) => format!("*:{port}"),
         Data::Text(path) if path.starts_with('/') => {
-            return Some(format!("{{ unix = {} }}", quoted(path)));
+            return Some(format!("{{ unix = {}, mode = \"0660\" }}", quoted(path)));
         }
         Data::Text(text) if text.parse::<u16>().is_ok() => format!("*:{text}"),
         Data::Text(text) if text.starts_with(':') => format!("*{text}"),

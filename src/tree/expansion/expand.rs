@@ -55,6 +55,8 @@ pub struct Reader {
     pub is_for_units: bool,
     /// The directory of the root file, if it is the default working directory.
     pub default_directory: Option<std::sync::Arc<std::path::Path>>,
+    /// See [`crate::tree::Options::init`].
+    pub is_init: bool,
     /// The environment of woodward.
     pub own_environment: BTreeMap<String, String>,
     /// The keys of every child, for an apply. It is `None` if the caller does not need them.
@@ -140,6 +142,7 @@ impl Reader {
             has_init_step: false,
             is_for_units: false,
             default_directory: None,
+            is_init: false,
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),
@@ -357,6 +360,8 @@ impl Reader {
             self.vars.report.sources.file(include.span.file).dir.join(encoding::to_path(&name));
         let path =
             self.vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
+        // A service may be able to replace a link on the way, which the resolved path hides.
+        self.vars.admission.add_path(&path);
         let path = self.vars.files.itself(&path);
         if self.including.contains(&path) {
             self.report().error(include.span, format!("{name} includes itself"));

@@ -411,7 +411,8 @@ pub const INHERITED: &[Key] = &[
         "directories",
         Kind::PathList,
         "",
-        "Directories to create before each start, owned by the service's user.",
+        "Directories to create before each start, owned by the service's user. On a disk, their mode is 0750, \
+         or 0755 less umask.",
     )
     .exported()
     .proved()
@@ -442,8 +443,9 @@ pub const INHERITED: &[Key] = &[
     key(
         "pass_environment",
         Kind::BooleanOrNames,
-        "true",
-        "Whether to pass woodward's own environment to the service, or a list of the variables to pass.",
+        "",
+        "Whether to pass woodward's own environment to the service, or a list of the variables to pass. \
+         Default: true, but a service with another user gets only PATH, the locale and TZ, except in an init.",
     )
     .exported()
     .proved()

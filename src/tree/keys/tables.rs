@@ -54,8 +54,8 @@ pub const CONTAINER: &[Key] = &[
         "network",
         Kind::Text,
         "",
-        "host, none, or a network of the container runtime. Default: host, or the runtime's default if \
-         ports is set.",
+        "host, none, or a network of the container runtime. Required unless ports is set, which selects \
+         the runtime's default.",
     )
     .sample("'none'")
     .beside("image = 'absent', engine = 'podman'"),
@@ -220,7 +220,7 @@ pub const LISTEN: Keys = &[&[
         .proved()
         .path(PathUse::Guarded)
         .sample("'${dir}/socket'"),
-    key("mode", Kind::Octal, "0666", "With unix: the mode of the socket file.")
+    key("mode", Kind::Octal, "", "Required with unix: the mode of the socket file.")
         .proved()
         .sample("'0600'")
         .beside("unix = '${dir}/socket'"),

@@ -50,6 +50,7 @@ impl Selection {
     fn contains(&self, name: &str) -> bool {
         let is_passed = match &self.passes {
             Passes::All => true,
+            Passes::Basic => is_basic_variable(name),
             Passes::None => false,
             Passes::Names(names) => names.iter().any(|passed| passed == name),
         };
@@ -167,6 +168,11 @@ pub fn is_private(name: &str) -> bool {
             | "WATCHDOG_PID"
             | "WATCHDOG_USEC"
     )
+}
+
+/// Returns whether a service with another user inherits a variable by default.
+pub fn is_basic_variable(name: &str) -> bool {
+    matches!(name, "PATH" | "LANG" | "LANGUAGE" | "TZ") || name.starts_with("LC_")
 }
 
 /// Returns whether a variable describes the user who started woodward. A service with a `user` gets

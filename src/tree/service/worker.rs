@@ -24,7 +24,7 @@ use super::sockets;
 use crate::plan::container::Container;
 use crate::plan::{
     Bound, ChildPath, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit,
-    Resource, Stamp, Stdin, Stop, WorkerPlan,
+    Resource, Stamp, Stdin, Stop, WorkerPlan, accounts,
 };
 use crate::tree::checks::advice;
 use crate::tree::checks::paths;
@@ -76,8 +76,9 @@ pub fn worker(
     let program = reader.vars.programs.remove(&path);
     let gets_step_files = ["container", "unit"].iter().all(|key| settings.get(key).is_none());
     reader.environments.awaits_init_step = gets_step_files && reader.has_init_step;
+    let passes = passes(reader, &settings, program.is_some());
     let mut environment =
-        build_environment(reader, own, &settings, level, &context, program.is_none());
+        build_environment(reader, own, &settings, level, &context, &passes, program.is_none());
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
@@ -106,6 +107,7 @@ pub fn worker(
     let directory = ServiceDirectory::read(&settings, of_tree);
     let mut plan =
         build_plan(reader, &settings, path.clone(), oneshot, engines, &directory, own.span);
+    plan.passes = passes;
     mount::read(reader, own, &settings, &mut plan, mode);
     if let Some(program) = program {
         program.apply_to(&mut plan);
@@ -198,6 +200,7 @@ fn check_local(
     mode: Mode,
 ) {
     sockets::worker(reader, own, settings, plan, mode);
+    reader.vars.admission.add_service(&reader.vars.report, settings, &plan.path);
     if !reader.is_for_units {
         plan.identity.limits.extend(resources::substitutes(plan));
         resources::advise(&mut reader.vars.report, settings, plan);
@@ -339,10 +342,10 @@ fn build_environment(
     settings: &DecodedTable,
     level: &Level,
     context: &Context<'_>,
+    passes: &Passes,
     user_logs_in: bool,
 ) -> Environment {
-    let passes = passes(settings);
-    if let Passes::Names(names) = &passes {
+    if let Passes::Names(names) = passes {
         for name in names {
             reader.vars.files.note_variable(name);
         }
@@ -351,8 +354,11 @@ fn build_environment(
         user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
     let oneself =
         settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
-    let selection =
-        Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
+    let selection = Selection {
+        passes: passes.clone(),
+        drops_login: has_user,
+        drops_session: has_user && !oneself,
+    };
     let mut environment = reader.environments.inherit(&reader.own_environment, selection);
     let own_keys = EnvironmentKeys::of_service(own, &level.defaults);
     for env_keys in level.environments.iter().chain([&own_keys]) {
@@ -361,8 +367,19 @@ fn build_environment(
     environment
 }
 
-fn passes(settings: &DecodedTable) -> Passes {
+/// Returns which of woodward's variables a service inherits.
+fn passes(reader: &Reader, settings: &DecodedTable, is_supervisord_program: bool) -> Passes {
+    // The environment of an init is its container's configuration, and units get only the variables
+    // of `--env`. Neither is that of an operator's shell.
+    let is_meant_for_services = reader.is_init || reader.is_for_units || is_supervisord_program;
+    let has_other_user = || {
+        let Some(written) = settings.text("user") else { return false };
+        let user = written.split_once(':').map_or(&*written, |(user, _)| user);
+        settings.table("container").is_none() && !accounts::is_own(user)
+    };
+
     match settings.get("pass_environment") {
+        None if !is_meant_for_services && has_other_user() => Passes::Basic,
         Some(TypedValue::Boolean(false)) => Passes::None,
         Some(TypedValue::Strings(names)) => Passes::Names(names.clone()),
         _ => Passes::All,
@@ -469,7 +486,7 @@ fn build_plan(
         step_environment: None,
         failsafe: false,
         bound: Bound::No,
-        passes: passes(settings),
+        passes: Passes::default(),
         working_directory: directory.path.clone(),
         has_default_directory: directory.is_default,
         tree_directory: directory.of_tree.clone(),

@@ -39,6 +39,7 @@ pub fn read_file(
 
     let moved = vars.relocation.as_ref().map(|moved| moved.origin(path));
     let path = moved.as_deref().unwrap_or(path);
+    vars.admission.add_path(path);
     let bytes = match vars.read(path) {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -134,6 +135,7 @@ pub fn read_tree(
 ) -> Option<Table> {
     let mut tree = read_file(vars, path, scope, named)?;
     let mut layers = vars.files.layers(path);
+    let mut layer_directory = path.with_extension("d");
 
     if let (Some(include), [entry], None) = (tree.text("include"), &tree.entries[..], named) {
         let target = super::head::target_of(path, include);
@@ -147,7 +149,9 @@ pub fn read_tree(
         }
         tree = read_file(vars, &target, scope, Some(span))?;
         layers = vars.files.layers(&target);
+        layer_directory = target.with_extension("d");
     }
+    vars.admission.add_path(&layer_directory);
 
     for layer in layers {
         if vars.report.is_stopped() {

@@ -466,6 +466,11 @@ pub(in crate::units) fn directories_command(plan: &WorkerPlan, options: &Options
     if is_system && let Some(group) = &plan.identity.group {
         words.push(format!("--group={group}"));
     }
+    if let Some(mode) = plan.directory_mode()
+        && mode != 0o755
+    {
+        words.push(format!("--mode={mode:04o}"));
+    }
     words.push("--".to_owned());
     words.extend(plan.directories.iter().map(|directory| directory.display().to_string()));
 

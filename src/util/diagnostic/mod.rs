@@ -59,7 +59,7 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    fn new(severity: Severity, message: String) -> Diagnostic {
+    pub(crate) fn new(severity: Severity, message: String) -> Diagnostic {
         Diagnostic { severity, message, place: None, excerpt: None, hint: None, allowed: None }
     }
 
@@ -302,6 +302,20 @@ impl Report {
         (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
     }
 
+    /// Returns a diagnostic with its position and excerpt, without reporting it.
+    pub(crate) fn describe(&self, severity: Severity, span: Span, message: String) -> Diagnostic {
+        let mut diagnostic = Diagnostic::new(severity, message);
+        diagnostic.place = Some(self.sources.place(span));
+        if severity == Severity::Error && self.sources.line_length(span) <= MAX_EXCERPT {
+            let (line, width) = self.sources.line(span);
+            let before = self.sources.text(Span { start: 0, end: span.start, ..span });
+            if !crate::util::secrets::may_show_headers(before, &line) {
+                diagnostic.excerpt = Some((line, width));
+            }
+        }
+        diagnostic
+    }
+
     fn add(&mut self, severity: Severity, span: Option<Span>, message: String) -> &mut Diagnostic {
         let mut diagnostic = Diagnostic::new(severity, message);
         if self.stopped || !self.seen.insert((span, diagnostic.message.clone())) {
@@ -315,14 +329,7 @@ impl Report {
             return self.discarded.insert(diagnostic);
         }
         if let Some(span) = span {
-            diagnostic.place = Some(self.sources.place(span));
-            if severity == Severity::Error && self.sources.line_length(span) <= MAX_EXCERPT {
-                let (line, width) = self.sources.line(span);
-                let before = self.sources.text(Span { start: 0, end: span.start, ..span });
-                if !crate::util::secrets::may_show_headers(before, &line) {
-                    diagnostic.excerpt = Some((line, width));
-                }
-            }
+            diagnostic = self.describe(severity, span, diagnostic.message);
         }
         self.diagnostics.push((span, diagnostic));
         let last = self.diagnostics.len() - 1;

@@ -10,13 +10,13 @@ const TREE: &str = r#"id = "t"
 id        = "short"
 shutdown  = "1s"
 command   = ["sh", "-c", "busybox sleep 1000"]
-container = { rootfs = "/srv/root", engine = "runc" }
+container = { rootfs = "/srv/root", network = "host", engine = "runc" }
 
 [[child]]
 id        = "brutal"
 shutdown  = "brutal_kill"
 command   = ["sh", "-c", "busybox sleep 1000"]
-container = { rootfs = "/srv/root", engine = "runc" }
+container = { rootfs = "/srv/root", network = "host", engine = "runc" }
 
 [[child]]
 id       = "unit"

@@ -514,7 +514,7 @@ fn deviation_user_manager() {
 fn deviation_socket_order() {
     let tree = script(
         "echo \"order $LISTEN_FDNAMES\"; exec sleep infinity",
-        "listen = [{ name = \"z\", unix = \"/run/z\" }, { name = \"a\", unix = \"/run/a\" }]",
+        "listen = [{ name = \"z\", unix = \"/run/z\", mode = \"0666\" }, { name = \"a\", unix = \"/run/a\", mode = \"0666\" }]",
     );
     // Both sockets are passed under their names, in either order.
     let mut bed = start_with_deviation(Deviation::SocketOrder, "t/a", &tree);
@@ -525,7 +525,7 @@ fn deviation_socket_order() {
 fn deviation_socket_starts() {
     let tree = script(
         "exec sleep infinity",
-        "listen = [{ name = \"a\", unix = \"/run/a\", lazy = true }]",
+        "listen = [{ name = \"a\", unix = \"/run/a\", mode = \"0666\", lazy = true }]",
     );
     let mut bed = start_with_deviation(Deviation::SocketStarts, "t/a", &tree);
     bed.wait("systemctl -q is-active t-a.socket");

@@ -81,7 +81,7 @@ fn a_stopped_service_has_no_retry_and_no_socket() {
     let tree = [
         service("child", "a", parks),
         service("child", "b", parks),
-        service("child", "c", "listen = [{ unix = '/run/c' }]"),
+        service("child", "c", "listen = [{ unix = '/run/c', mode = '0666' }]"),
     ];
     let mut bed = Bed::with_tree("", &tree.concat(), "");
     let timers = "$(systemctl list-units --no-legend 'woodward-retry-*.timer' | wc -l)";
@@ -113,7 +113,7 @@ fn a_stop_while_the_service_is_being_parked_cancels_its_retry() {
 
 #[test]
 fn a_retry_that_is_due_before_the_service_is_parked_starts_it() {
-    let keys = "limit = { intensity = 0, retry_after = '1s' }\nlisten = [{ unix = '/run/a' }]";
+    let keys = "limit = { intensity = 0, retry_after = '1s' }\nlisten = [{ unix = '/run/a', mode = '0666' }]";
     let mut bed = Bed::with_tree("", &service("child", "a", keys), "");
     bed.sh("cd /etc/systemd/system; mkdir t-a.service.d");
     bed.sh("printf '[Service]\\nExecStopPost=sleep 2\\n' >t-a.service.d/slow.conf; systemctl daemon-reload");
@@ -153,7 +153,7 @@ fn an_apply_runs_a_one_shot_again_only_if_its_environment_file_has_other_values(
 #[test]
 fn a_disabled_child_stays_down_until_it_is_enabled() {
     let tree = [
-        &service("child", "a", "listen = [{ unix = '/run/a' }]"),
+        &service("child", "a", "listen = [{ unix = '/run/a', mode = '0666' }]"),
         &service("child", "job", "kind = 'oneshot'\nschedule.at = '03:00'"),
         "[[child]]\nid = 's'\n",
         &service("child.child", "inner", ""),

@@ -51,7 +51,7 @@ command = "redis-cli save"
 [[child]]
 id = "admin"
 command = "sleep infinity"
-listen = [{ unix = "/run/admin", lazy = true }]
+listen = [{ unix = "/run/admin", mode = "0666", lazy = true }]
 "#;
 
 const NGINX: &str = "daemon off; pid /run/site.pid; events {}
@@ -257,7 +257,7 @@ fn root_creates_directories_without_the_environment_umask_or_links_of_the_servic
         "defaults = { user = 'games', umask = '0077', environment_file = '/run/env', restart = 'temporary' }
         [[child]]\nid = 'a'\ncommand = 'sleep infinity'\ndirectories = ['/srv/new/a 1%', '/srv/other/b/c', '/srv/kept']
         [[child]]\nid = 'b'\ncommand = 'sleep infinity'\ndirectories = ['/srv/own/link/x/y']
-        [[child]]\nid = 'c'\ncommand = 'sleep infinity'\ndirectories = ['/run/c']\nlisten = [{ unix = '/run/c/socket' }]
+        [[child]]\nid = 'c'\ncommand = 'sleep infinity'\ndirectories = ['/run/c']\nlisten = [{ unix = '/run/c/socket', mode = '0666' }]
         [[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nafter = ['a']\nschedule = '2099-01-01'",
     );
 
@@ -268,7 +268,7 @@ fn root_creates_directories_without_the_environment_umask_or_links_of_the_servic
     assert_eq!(bed.sh("ls /srv/closed; stat -c %U /run/loader/* | sort -u"), "games");
     assert_eq!(
         bed.sh("stat -c %U:%G:%a /srv/new /srv/kept '/srv/new/a 1%' /srv/other/b/c /run/c | xargs"),
-        "root:root:755 root:root:700 games:games:755 games:games:755 games:games:755"
+        "root:root:755 root:root:700 games:games:700 games:games:700 games:games:755"
     );
 }
 

@@ -145,7 +145,7 @@ listen = [{ name = "web", unix = "/proof/web.sock", mode = "0640", group = "adm"
 [[child]]
 id = "lazy"
 command = ["sh", "-c", "echo ran >> /proof/lazy; exec sleep infinity"]
-listen = [{ unix = "/proof/lazy.sock", lazy = true }]
+listen = [{ unix = "/proof/lazy.sock", mode = "0666", lazy = true }]
 
 [[child]]
 id = "pool"

@@ -9,7 +9,7 @@ const CONNECT: &str = "python3 -c 'import socket; print(socket.socket(socket.AF_
 fn app(table: &str, script: &str, socket: &str, keys: &str) -> String {
     format!(
         "[[{table}]]\nid = 'app'\ncommand = ['sh', '-c', 'echo >>/run/starts; {script}']\nbackoff = false\n\
-         shutdown = '5m'\nlisten = [{{ unix = '/run/app/socket'{socket} }}]\n{keys}\n"
+         shutdown = '5m'\nlisten = [{{ unix = '/run/app/socket', mode = '0666'{socket} }}]\n{keys}\n"
     )
 }
 

@@ -186,5 +186,15 @@ fn render(Args { asked, .. }: &Args) -> Result<(Rendered, Vec<Loss>), Failure> {
     let is_for_this_host = asked.host.is_none() && asked.dir.is_none();
     let mut warnings = reading.diagnostics;
     warnings.retain(|warning| is_for_this_host || warning.severity != Severity::Host);
-    Ok((Rendered { plan, options, rendering, misfits: Vec::new(), warnings }, losses))
+    Ok((
+        Rendered {
+            plan,
+            options,
+            rendering,
+            misfits: Vec::new(),
+            warnings,
+            admission: reading.admission,
+        },
+        losses,
+    ))
 }

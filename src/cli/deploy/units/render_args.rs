@@ -203,7 +203,14 @@ impl RenderArgs {
         if self.host.is_none() {
             warnings.extend(program::warning(&rendering, &options));
         }
-        Ok(Rendered { plan, options, rendering, misfits: Vec::new(), warnings })
+        Ok(Rendered {
+            plan,
+            options,
+            rendering,
+            misfits: Vec::new(),
+            warnings,
+            admission: reading.admission,
+        })
     }
 
     /// Returns the options for reading the tree as on the target host. The caller's environment is

@@ -6,6 +6,7 @@ use super::change::{Extent, Request};
 use super::options::Dropped;
 use super::render_args::RenderArgs;
 use crate::daemon::trees::literal_tree_id;
+use crate::plan::{Identity, WorkerPlan};
 use crate::tools::systemd::installed::{Installed, UnitTexts, instances};
 use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::Manager;
@@ -17,6 +18,7 @@ use crate::units::manifest::{self, File, Step, What};
 use crate::units::private_environment;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::CollectMap;
+use crate::util::values::pluralize;
 
 /// The new units of a tree, beside those that are installed.
 pub(super) struct Update {
@@ -68,6 +70,8 @@ impl Update {
             ));
             old = texts;
         }
+
+        admit(&rendered, &asked.tree, &old)?;
 
         let variables = given.vars.iter().map(|(name, _)| name.clone()).collect();
         Ok(Update { asked, rendered, files, steps, old, variables })
@@ -201,4 +205,26 @@ impl Update {
             dependency_timeout: None,
         }
     }
+}
+
+/// Fails if `woodward run` would refuse the tree in `file`. The `old` units are its revision in
+/// effect.
+fn admit(rendered: &Rendered, file: &Path, old: &UnitTexts) -> Result<(), Failure> {
+    let service_of = |(name, text): (&String, &String)| {
+        let user = text.lines().find_map(|line| line.strip_prefix("User="))?;
+        let identity = Identity { user: Some(user.to_owned()), ..Identity::default() };
+        Some(WorkerPlan { path: name.clone(), identity, ..WorkerPlan::default() })
+    };
+    let earlier: Vec<WorkerPlan> = old.iter().filter_map(service_of).collect();
+
+    let refusals = rendered.admission.refusals(&rendered.plan, file, &earlier);
+    if refusals.is_empty() {
+        return Ok(());
+    }
+    for refusal in &refusals {
+        print_stderr(refusal);
+    }
+    let errors = pluralize(refusals.len(), "error");
+    let message = format!("cannot install {}: {errors}; nothing was written", file.display());
+    Err(Failure::new(Code::Config, message))
 }

@@ -107,6 +107,7 @@ impl PendingHooks {
             working_directory: worker.working_directory.clone(),
             enters_directory_first: worker.has_default_directory,
             directories: Vec::new(),
+            directory_mode: None,
             stdin: crate::plan::Stdin::Null,
             resources: worker.cgroup_limits(),
             sandbox: worker.sandbox.clone(),

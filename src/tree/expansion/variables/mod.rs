@@ -77,6 +77,8 @@ pub enum Origin {
 pub struct Variables {
     /// The diagnostics so far.
     pub report: Report,
+    /// The facts so far that decide whether the files may take effect.
+    pub admission: crate::tree::Admission,
 
     // The inputs.
     /// The value of `${tree}`, once the root's ID is known.

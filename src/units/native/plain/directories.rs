@@ -12,11 +12,13 @@ use super::{pull_in, set};
 use crate::plan::files::normalize;
 use crate::plan::{Sandbox, WorkerPlan};
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
-use crate::units::{Options, Scope, Section, Unit, escape, template};
+use crate::units::{Line, Options, Scope, Section, Unit, escape, template};
 
 /// The directories that every host with systemd has.
 const PRESENT: [&str; 9] =
     ["/", "/etc", "/run", "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp"];
+/// The directories that are on a tmpfs on every host with systemd.
+const ON_TMPFS: [&str; 3] = ["/dev/shm", "/run", "/var/run"];
 
 /// Lets a service create its directories, and returns the unit that does so first if that may need
 /// root. That unit starts in the same order as the service, and only if the commands in
@@ -30,7 +32,9 @@ pub(super) fn unit(
 ) -> Option<Unit> {
     // This line also fails the start, which is then retried, if the other unit has failed.
     let at = helper_line(service)?;
-    service.lines[at].value = mkdir(plan);
+    let line = service.lines[at].clone();
+    let lines = mkdir_commands(plan).into_iter().map(|value| Line { value, ..line.clone() });
+    service.lines.splice(at..=at, lines);
     if !needs_root(plan, options) {
         return None;
     }
@@ -145,7 +149,9 @@ pub(super) fn add_to_socket(socket: &mut Unit, plan: &WorkerPlan, options: &Opti
     let Some(at) = helper_line(socket) else { return };
     socket.lines.remove(at);
 
-    for command in if needs_root(plan, options) { root_commands(plan) } else { vec![mkdir(plan)] } {
+    for command in
+        if needs_root(plan, options) { root_commands(plan) } else { mkdir_commands(plan) }
+    {
         set(socket, Section::Socket, "ExecStartPre", command);
     }
 }
@@ -165,11 +171,29 @@ fn needs_root(plan: &WorkerPlan, options: &Options) -> bool {
     options.scope == Scope::System && (has_identity || plan.sandbox != Sandbox::default())
 }
 
-fn mkdir(plan: &WorkerPlan) -> String {
-    let mut words = vec!["/bin/mkdir".to_owned(), "-p".to_owned()];
-    words.extend(plan.directories.iter().map(|path| path.display().to_string()));
+/// Returns the mode of a new directory. The units may run on another host, so the only tmpfs that
+/// is known is the one that systemd mounts.
+fn mode_of(plan: &WorkerPlan, path: &Path) -> u32 {
+    let is_on_tmpfs = ON_TMPFS.iter().any(|point| path.starts_with(point));
+    match plan.directory_mode() {
+        Some(mode) if !is_on_tmpfs => mode,
+        _ => 0o755,
+    }
+}
 
-    escape::command("", &words)
+/// Returns one command for each run of directories with the same mode.
+fn mkdir_commands(plan: &WorkerPlan) -> Vec<String> {
+    let command = |paths: &[PathBuf]| {
+        let mut words = vec!["/bin/mkdir".to_owned(), "-p".to_owned()];
+        let mode = mode_of(plan, &paths[0]);
+        if mode != 0o755 {
+            words.extend(["-m".to_owned(), format!("{mode:04o}")]);
+        }
+        words.extend(paths.iter().map(|path| path.display().to_string()));
+        escape::command("", &words)
+    };
+
+    plan.directories.chunk_by(|a, b| mode_of(plan, a) == mode_of(plan, b)).map(command).collect()
 }
 
 /// Returns the directories that are not inside another one. The service can create the others
@@ -209,9 +233,10 @@ fn root_commands(plan: &WorkerPlan) -> Vec<String> {
                 format!(":$(stat -Lc %u {})", escape::shell(&parent))
             };
 
+            let mode = if pair[0] == path { mode_of(plan, &path) } else { 0o755 };
             let (quoted, entry) = (escape::shell(&level), escape::shell(&escape::word(&level)));
             let command = shell(&format!(
-                "[ -e {quoted} ] || /bin/echo d {entry} :0755 {owner} | systemd-tmpfiles --create -"
+                "[ -e {quoted} ] || /bin/echo d {entry} :{mode:04o} {owner} | systemd-tmpfiles --create -"
             ));
             if !commands.contains(&command) {
                 commands.push(command);

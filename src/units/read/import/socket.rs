@@ -134,6 +134,10 @@ fn convert_socket_unit(
             Err(why) => ledger.leave(line, why),
         }
     }
+    // This is systemd's default, and a tree has none.
+    if file.iter().all(|(key, _)| *key != "mode") {
+        file.insert(0, ("mode", string("0666")));
+    }
 
     // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {

@@ -121,7 +121,10 @@ fn a_socket_activated_service_that_cannot_be_lazy_starts_with_the_tree() {
         let imported =
             import_units(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{line}\n{socket}"));
         let text = imported.text;
-        assert!(text.contains("listen = [{ name = \"a.socket\", unix = \"/run/a\" }]"), "{text}");
+        assert!(
+            text.contains("listen = [{ name = \"a.socket\", unix = \"/run/a\", mode = \"0666\" }]"),
+            "{text}"
+        );
         assert_eq!(imported.left.len(), left, "{text}");
         assert_eq!(text.contains("note: the service starts with the tree"), left == 0, "{text}");
         assert_eq!(

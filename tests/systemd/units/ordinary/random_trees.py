@@ -256,7 +256,7 @@ class Generator:
         if self.chance(40):
             child.keys["listen"] = [{"stream": f"{HOST}:{self.port + 2 * self.count + 1}", "name": "http", "backlog": 50}]
         else:
-            owner = {"mode": "0660", "user": "games", "group": "adm"} if self.chance(50) else {}
+            owner = {"mode": "0660", "user": "games", "group": "adm"} if self.chance(50) else {"mode": "0666"}
             child.keys["listen"] = [{"unix": f"{RUN}/{child.id}.d/socket"} | owner]
             child.keys["directories"] = [RUN, f"{RUN}/{child.id}.d"]
 
@@ -274,7 +274,7 @@ class Generator:
 
 
 def write(root: Child, run: Path, host: str) -> Path:
-    """Writes a tree and the files that it names into the directory of one side, and returns the tree file."""
+    """Writes the files that a tree names into the directory of one side, and the tree beside it. Returns the tree file."""
     run.mkdir(parents=True, exist_ok=True)
     run.chmod(0o777)
     (run / "env").write_text("SHAPE=round\n")
@@ -282,7 +282,8 @@ def write(root: Child, run: Path, host: str) -> Path:
         for name in child.keys.get("files", []):
             Path(name.replace(RUN, str(run))).touch()
 
-    file = run / f"{root.id}.toml"
+    # Root refuses a tree in a directory that its services can write to.
+    file = run.parent / f"{root.id}.toml"
     file.write_text(root.text().replace(RUN, str(run)).replace(HOST, host))
     return file
 

@@ -433,16 +433,24 @@ impl<'s> ServiceImporter<'s> {
     fn take_directory_modes(&mut self) -> Vec<ImportedCommand> {
         let variables = self.directory_variables();
         let mut commands = Vec::new();
+        let umask = self.unit().loaded.text("Service", "UMask", "0022");
+        let umask = u32::from_str_radix(&umask, 8).unwrap_or(0o022);
 
         for (key, _, variable) in DIRECTORIES {
+            // A tree applies the umask to a new directory on a disk, whereas systemd does not.
+            let created = if key.starts_with("Runtime") { 0o755 } else { 0o755 & !umask };
             let key = format!("{key}Mode");
             let parse =
                 |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-            let Some(mode) = self.take_parsed(&key, parse) else { continue };
+            let mode = match self.take_parsed(&key, parse) {
+                Some(mode) => mode,
+                None if created != 0o755 => 0o755,
+                None => continue,
+            };
 
             match variables.iter().find(|(name, _)| name == variable) {
                 None => self.ignore(&key, "the unit has no such directory"),
-                Some(_) if mode == 0o755 => self.ignore(&key, "this is the default"),
+                Some(_) if mode == created => self.ignore(&key, "this is the default"),
                 Some((_, paths)) => {
                     let mut argv = vec!["/bin/chmod".to_owned(), format!("{mode:04o}")];
                     argv.extend(paths.split(':').map(str::to_owned));
