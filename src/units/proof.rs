@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::all_deviations::{self, DEPENDENTS_COUNT, TRANSIENT_STAYS_DOWN};
 use super::auto::enclosing_supervisor;
+use super::{Deviation, occurrences};
 use crate::plan::Plan;
 use crate::tree::{TreeKeys, UnprovedKey};
 
@@ -18,15 +18,15 @@ pub(crate) fn missing(
     accepted: &[String],
 ) -> BTreeMap<String, String> {
     let mut found = keys.unproved();
-    found.extend(all_deviations::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
+    found.extend(occurrences::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
         path,
         key: "after".to_owned(),
-        deviation: Some(DEPENDENTS_COUNT),
+        deviation: Some(Deviation::DependentsCount.name()),
     }));
-    found.extend(all_deviations::transient_supervisors(plan).into_iter().map(|path| UnprovedKey {
+    found.extend(occurrences::transient_supervisors(plan).into_iter().map(|path| UnprovedKey {
         path,
         key: "restart".to_owned(),
-        deviation: Some(TRANSIENT_STAYS_DOWN),
+        deviation: Some(Deviation::TransientStaysDown.name()),
     }));
     found.retain(|key| key.deviation.is_none_or(|name| !accepted.iter().any(|it| it == name)));
 
@@ -35,7 +35,9 @@ pub(crate) fn missing(
         // A transient supervisor would stay down as a supervised unit too, so woodward must run its
         // parent.
         let supervisor = match key.path.rsplit_once('/') {
-            Some((parent, _)) if key.deviation == Some(TRANSIENT_STAYS_DOWN) => parent.to_owned(),
+            Some((parent, _)) if key.deviation == Some(Deviation::TransientStaysDown.name()) => {
+                parent.to_owned()
+            }
             _ => enclosing_supervisor(plan, &key.path),
         };
         by_supervisor.entry(supervisor).or_default().push(key);

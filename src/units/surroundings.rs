@@ -5,19 +5,14 @@
 
 use std::collections::HashSet;
 
-use super::all_deviations::{Occurrence, Weight};
-use super::{Deviation, Options, Rendering, Scope, Section, manifest};
+use super::occurrences::Occurrence;
+use super::{Deviation, Options, Rendering, Scope, Section, Weight, manifest};
 use crate::plan::Plan;
 use crate::util::atomic_file::PRIVATE;
 
-pub(super) const WORKING_DIRECTORY: &str = "working-directory";
-const NOT_INHERITED: &str = "not-inherited";
-const HARDEN_EXTRAS: &str = "harden-extras";
-
-/// The names that only this module reports.
-pub(super) const NAMES: [&str; 3] = [WORKING_DIRECTORY, NOT_INHERITED, HARDEN_EXTRAS];
 /// The deviations whose text already says which services they affect.
-pub(crate) const SELF_CONTAINED: [&str; 2] = [WORKING_DIRECTORY, NOT_INHERITED];
+pub(crate) const SELF_CONTAINED: [&str; 2] =
+    [Deviation::WorkingDirectory.name(), Deviation::NotInherited.name()];
 
 /// Returns the deviations that `rendering` does not list itself.
 pub(crate) fn find(
@@ -26,8 +21,8 @@ pub(crate) fn find(
     rendering: &Rendering,
 ) -> Vec<Occurrence<'static>> {
     let mut found = Vec::new();
-    let mut add = |name, weight, path: &str, text| {
-        found.push(Occurrence { name, weight, path: path.to_owned(), text })
+    let mut add = |deviation, weight, path: &str, text| {
+        found.push(Occurrence { deviation, weight, path: path.to_owned(), text })
     };
 
     let text = match options.scope {
@@ -46,10 +41,12 @@ pub(crate) fn find(
         let runs_here =
             worker.external.is_none() && worker.container.is_none() && worker.unit.is_none();
         match &worker.working_directory {
-            None if runs_here => add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text),
+            None if runs_here => {
+                add(Deviation::WorkingDirectory, Weight::Notable, &worker.path, text)
+            }
             Some(directory) if runs_here && directory.is_relative() => {
                 let text = "a relative `working_directory` begins in /, or in ~ for a user";
-                add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text);
+                add(Deviation::WorkingDirectory, Weight::Notable, &worker.path, text);
             }
             Some(_) if worker.has_default_directory && has_other_user => {
                 let text = "a service whose `user` cannot enter the directory of the tree file runs in / instead";
@@ -60,10 +57,10 @@ pub(crate) fn find(
     }
 
     let text = "the umask, limits and variables that the tree does not set, such as PATH and HOME, are systemd's and not your shell's";
-    add(NOT_INHERITED, Weight::Common, &plan.tree.id, text);
+    add(Deviation::NotInherited, Weight::Common, &plan.tree.id, text);
     if rendering.units.iter().any(|unit| unit.values(Section::Woodward, "Mode").next().is_none()) {
         let text = "WOODWARD_GENERATION is not set for a service that has its own unit";
-        add(Deviation::NoGeneration.name(), Weight::Common, &plan.tree.id, text);
+        add(Deviation::NoGeneration, Weight::Common, &plan.tree.id, text);
     }
 
     let known =
@@ -72,11 +69,11 @@ pub(crate) fn find(
     for (unit, file) in rendering.units.iter().zip(manifest::files(plan, options, rendering)) {
         if file.mode == PRIVATE && with_secrets.insert(&unit.path) {
             let text = "the unit has a value that may be a secret, and every user can read it with systemctl show; pass it in an `environment_file` or in `credentials`";
-            add(Deviation::SecretInUnit.name(), Weight::Notable, &unit.path, text);
+            add(Deviation::SecretInUnit, Weight::Notable, &unit.path, text);
         }
         if unit.values(Section::Service, "RestrictAddressFamilies").next().is_some() {
             let text = "`harden` also forbids sockets other than Unix, IP and netlink (such as packet and CAN sockets), namespaces, real-time scheduling and setuid files, and hides other users' processes";
-            add(HARDEN_EXTRAS, Weight::Notable, &unit.path, text);
+            add(Deviation::HardenExtras, Weight::Notable, &unit.path, text);
         }
     }
     found

@@ -14,8 +14,6 @@ use crate::plan::Plan;
 /// systemd ignores it, and `units import` reads it.
 pub(crate) const LEFT_OUT: &str = "X-OptionalAfter";
 
-/// The name of the deviation.
-pub(crate) const DEVIATION: &str = "optional-unordered";
 /// The effect of the deviation.
 pub(crate) const EFFECT: &str = "`optional_after` does not order a service against an external child or the services that wait for one, because systemd would wait for ever; woodward waits up to a minute";
 

@@ -45,7 +45,7 @@ fn rendered(own: &str) -> String {
         units::generate(&plan, &options).unwrap_or_else(|error| panic!("{own}: {error}"));
     let units: Vec<String> =
         rendering.units.iter().map(|unit| format!("{}\n{unit}", unit.name)).collect();
-    format!("{}{:?}", units.concat(), units::all_deviations::find(&plan, &rendering, |_| true))
+    format!("{}{:?}", units.concat(), units::occurrences::find(&plan, &rendering, |_| true))
         .replace(&*dir.path().to_string_lossy(), "/dir")
 }
 

@@ -52,13 +52,6 @@ fn every_deviation_has_a_row_and_a_test() {
         fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
     let tests =
         fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
-    let current = Deviation::ALL.iter().filter(|deviation| **deviation != Deviation::FileWins);
-    for deviation in current.clone() {
-        let test = format!("deviation_{}", deviation.name().replace('-', "_"));
-        let row = format!("| `{}` | {} |", deviation.name(), deviation.means());
-        assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
-        assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
-    }
     let tested_elsewhere = [
         "no-busy",
         "fewer-alerts",
@@ -77,17 +70,18 @@ fn every_deviation_has_a_row_and_a_test() {
         "not-inherited",
         "harden-extras",
     ];
-    for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
+    for name in Deviation::ALL.iter().map(|deviation| deviation.name()) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
+        let test = format!("fn deviation_{}()", name.replace('-', "_"));
+        assert!(tests.contains(&test) || tested_elsewhere.contains(&name), "no {test}");
     }
-    let rows = current.count() + WITHOUT_VARIANT.len() + tested_elsewhere.len();
     // The page also has a table of systemd's settings, whose names are capitalized.
     let found = readme.split("\n| `").skip(1).filter(|row| row.starts_with(char::is_lowercase));
-    assert_eq!(found.count(), rows, "a row names no deviation");
+    assert_eq!(found.count(), Deviation::ALL.len(), "a row names no deviation");
 }
 
-/// The deviations that only the command line reports, because `Deviation` cannot gain variants.
-const WITHOUT_VARIANT: [&str; 3] = ["dependents-count", "restart-stops-first", "leftovers-killed"];
+/// Deviations that follow from the plan, and not from a line of a unit.
+const OF_PLAN: [&str; 3] = ["dependents-count", "restart-stops-first", "leftovers-killed"];
 
 /// Returns a tree that tolerates no restart, in which `b` depends on `a`.
 fn without_restarts() -> String {
@@ -100,7 +94,7 @@ fn without_restarts() -> String {
 }
 
 #[test]
-fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
+fn deviations_of_the_plan_are_reported_but_do_not_fail_strict() {
     let bed = crate::support::bed::Bed::new();
     let reported = |tree: &str, mode: &str| {
         bed.write("t.toml", tree);
@@ -119,7 +113,7 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
         let report: serde_json::Value =
             serde_json::from_str(&bed.client_ok(&args)).expect("the report is JSON");
         let deviations = report["deviations"].as_array().expect("an array");
-        WITHOUT_VARIANT.map(|name| {
+        OF_PLAN.map(|name| {
             deviations.iter().any(|found| found["name"] == name && found["path"] == "t")
         })
     };
@@ -130,7 +124,7 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
     assert_eq!(reported(&tree, "auto"), [false; 3]);
     assert_eq!(reported(&tree, "supervised"), [false; 3]);
     assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, true, true]);
-    bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
+    bed.client_ok(&["units", "generate", "t.toml", "--accept", &OF_PLAN.join(",")]);
     bed.client_ok(&[
         "units",
         "generate",
@@ -393,14 +387,14 @@ fn start_without_deviation(deviation: Deviation, tree: &str, preparation: &str) 
 }
 
 #[test]
-fn deviation_file_wins() {
+fn environment_overrides_an_environment_file_that_appears_later() {
     let keys = r#"environment_file = "-/run/late.env"
 environment  = { COLOUR = "red" }
 before_start = ["sh", "-c", "test $COLOUR = red"]
 ready.exec   = ["sh", "-c", "test $COLOUR = red"]"#;
     let tree = script("echo \"$COLOUR and $SHAPE\"; exec sleep infinity", keys);
     let mut bed = start_without_deviation(
-        Deviation::FileWins,
+        Deviation::SecretInUnit,
         &tree,
         "printf 'COLOUR=blue\\nSHAPE=round\\n' >/run/late.env",
     );

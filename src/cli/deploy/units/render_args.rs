@@ -13,8 +13,8 @@ use crate::tools::systemd::{Rendered, program, this_program};
 use crate::tree::named_files::Hashing;
 use crate::tree::packaged::Packaged;
 use crate::tree::{self};
-use crate::units::all_deviations;
 use crate::units::modes::Modes;
+use crate::units::occurrences;
 use crate::units::template::{self, Instances};
 use crate::units::{self, Deviation, Mode, Options, Release, Scope, names};
 use crate::util::diagnostic::Severity;
@@ -268,7 +268,7 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn deviation(text: &str) -> Result<String, String> {
-    let names = all_deviations::names;
+    let names = occurrences::names;
     if names().any(|name| name == text) { Ok(text.to_owned()) } else { Err(one_of(names())) }
 }
 

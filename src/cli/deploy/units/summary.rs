@@ -10,9 +10,8 @@ use serde::Serialize;
 
 use crate::tools::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
-use crate::units::all_deviations::Weight;
 use crate::units::manifest::{File, Step, What};
-use crate::units::{Mode, all_deviations, surroundings};
+use crate::units::{Mode, Weight, occurrences, surroundings};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::util::sort::StableSort;
 use crate::util::values::pluralize;
@@ -148,15 +147,15 @@ impl Report {
                     reason: choice.reason.clone(),
                 })
                 .collect(),
-            deviations: all_deviations::find(plan, rendering, is_native)
+            deviations: occurrences::find(plan, rendering, is_native)
                 .into_iter()
                 .chain(surroundings::find(plan, options, rendering))
                 .map(|found| Deviation {
                     common: found.weight == Weight::Common,
                     weight: found.weight,
-                    accepted: found.is_accepted(options),
+                    accepted: options.accepted.contains(&found.deviation),
                     path: found.path,
-                    name: found.name,
+                    name: found.deviation.name(),
                     text: found.text.to_owned(),
                 })
                 .collect(),
@@ -244,7 +243,7 @@ impl Report {
                 None => alike.push((deviates, vec![&deviates.path])),
             }
         }
-        alike.stable_sort_by_key(|(first, _)| (first.weight, all_deviations::rank(first.name)));
+        alike.stable_sort_by_key(|(first, _)| (first.weight, occurrences::rank(first.name)));
         alike
     }
 

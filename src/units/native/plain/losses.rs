@@ -10,10 +10,9 @@ use super::{checks, is_restarted, is_service, leaders, process, start_limit, ste
 use crate::plan::{Plan, WorkerPlan};
 use crate::tree::ExportedKey;
 use crate::tree::keys::Plain;
-use crate::units::all_deviations::Weight;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::native::{followers, gate, optional};
-use crate::units::{Deviation, Options, Rendering, Section, Unit, service};
+use crate::units::{Deviation, Options, Rendering, Section, Unit, Weight, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
 #[derive(Debug, PartialEq)]
@@ -53,6 +52,17 @@ const STRICT: &[(&str, &str)] = &[
         "no-dev-stdout",
         "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd",
     ),
+    ("log-rotation", "Log files are not rotated."),
+    (
+        "no-apply-first",
+        "A one-shot with `apply_first` runs after the changed services have stopped, and its failure does not prevent the change.",
+    ),
+    ("no-before-kill", "No command collects evidence before a hung service is killed."),
+    ("no-console", "The service has no terminal, and stop.input is not typed."),
+    (
+        "timer-rules",
+        "A scheduled job follows systemd's rules for daylight saving and for missed and overlapping runs.",
+    ),
 ];
 
 /// The losses that `--strict` allows, because they come with systemd or depend on the host and the
@@ -74,7 +84,7 @@ const NOTABLE: &[(&str, &str)] = &[
         "not-run-again",
         "a one-shot that you start manually does not run again when its restart group restarts",
     ),
-    (optional::DEVIATION, optional::EFFECT),
+    (Deviation::OptionalUnordered.name(), optional::EFFECT),
     (
         "socket-starts",
         "a connection starts a service that you have stopped, so stop its sockets too",
@@ -145,10 +155,7 @@ impl Loss {
         let find =
             |list: &[(&str, &'static str)]| list.iter().find(|row| row.0 == name).map(|row| row.1);
         let allowed = find(NOTABLE).or(find(COMMON));
-        let text = allowed
-            .or(find(STRICT))
-            .or(Deviation::named(name).map(Deviation::means))
-            .unwrap_or(name);
+        let text = allowed.or(find(STRICT)).unwrap_or(name);
 
         Loss {
             path: path.to_owned(),
@@ -163,7 +170,7 @@ impl Loss {
     pub(crate) fn weight(&self) -> Weight {
         if self.is_common {
             Weight::Common
-        } else if Deviation::named(self.name).is_some_and(Deviation::is_heavy) {
+        } else if Deviation::named(self.name).is_some_and(|it| it.weight() == Weight::Major) {
             Weight::Major
         } else {
             Weight::Notable
@@ -269,7 +276,7 @@ fn of_values(layout: &Layout<'_>, at: NodeIndex) -> Vec<Loss> {
     }
 
     if optional::loses_order(layout, at) {
-        found.push(Loss::named(&node.path, optional::DEVIATION));
+        found.push(Loss::named(&node.path, Deviation::OptionalUnordered.name()));
     }
 
     let is_permanent = at == 0 || node.has_restart_type(Restart::Permanent);

@@ -1,7 +1,6 @@
-//! All deviations, including those that the released [`Deviation`] has no variant for.
+//! Finds where a tree has deviations: those of its rendering, and those that follow from its plan.
 //!
-//! The additional deviations follow from the plan alone. They depend on how the programs or the
-//! operators behave, so they do not fail `--strict`.
+//! The latter depend on how the programs or the operators behave, so they do not fail `--strict`.
 
 use std::collections::BTreeSet;
 
@@ -9,30 +8,17 @@ use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
 use super::native::optional;
 use super::native::plain::losses;
-use super::{Deviation, Options, Rendering, surroundings};
+use super::{Deviation, Rendering, Weight};
 use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
 const RETIRED: [&str; 3] = ["manual-start-counts", "signals-group", "stop-while-waiting"];
 
-pub(super) const DEPENDENTS_COUNT: &str = "dependents-count";
-pub(super) const TRANSIENT_STAYS_DOWN: &str = "transient-stays-down";
-
-/// How much attention a deviation gets, in the order of a report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Weight {
-    /// `auto` avoids it.
-    Major,
-    /// Every report lists it.
-    Notable,
-    /// Only `--all-deviations` lists it, because it is harmless or most trees have it.
-    Common,
-}
-
 /// A deviation that follows from the plan.
 struct PlanDeviation {
-    name: &'static str,
-    weight: Weight,
+    deviation: Deviation,
+    /// The weight, if it is not the usual one.
+    weight: Option<Weight>,
     means: &'static str,
     /// Returns the supervisors whose children have the deviation.
     paths: fn(&Plan) -> Vec<String>,
@@ -40,72 +26,72 @@ struct PlanDeviation {
 
 const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
-        name: "no-busy",
-        weight: Weight::Major,
+        deviation: Deviation::NoBusy,
+        weight: None,
         means: "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`",
         paths: |plan| with_worker(plan, |worker| worker.busy.is_some()),
     },
     PlanDeviation {
-        name: DEPENDENTS_COUNT,
-        weight: Weight::Notable,
+        deviation: Deviation::DependentsCount,
+        weight: None,
         means: "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit",
         paths: counted_dependents,
     },
     PlanDeviation {
-        name: TRANSIENT_STAYS_DOWN,
-        weight: Weight::Notable,
+        deviation: Deviation::TransientStaysDown,
+        weight: None,
         means: "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start",
         paths: transient_supervisors,
     },
     PlanDeviation {
-        name: "restart-stops-first",
-        weight: Weight::Notable,
+        deviation: Deviation::RestartStopsFirst,
+        weight: None,
         means: "while a dependency is down, systemctl restart stops the service before it fails; woodward would refuse",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     PlanDeviation {
-        name: "setup-failure-succeeds",
-        weight: Weight::Notable,
+        deviation: Deviation::SetupFailureSucceeds,
+        weight: None,
         means: "under `one_for_all`, systemctl start exits with 0 if a service's user or directory is missing; check with woodward is-up",
         paths: |plan| {
             supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll)
         },
     },
     PlanDeviation {
-        name: "log-rotation",
-        weight: Weight::Notable,
+        deviation: Deviation::LogRotation,
+        weight: Some(Weight::Notable),
         means: "a log file that was moved is not reopened; use logrotate with copytruncate",
         paths: |plan| {
             with_worker(plan, |it| it.outputs().any(|output| matches!(output, Output::File { .. })))
         },
     },
     PlanDeviation {
-        name: "fewer-alerts",
-        weight: Weight::Notable,
+        deviation: Deviation::FewerAlerts,
+        weight: Some(Weight::Notable),
         means: "a health check with `action = \"report\"` shows in woodward status and the metrics, but sends no alert",
         paths: |plan| with_worker(plan, |worker| worker.probing().reports_only),
     },
     PlanDeviation {
-        name: "fewer-alerts",
-        weight: Weight::Common,
+        deviation: Deviation::FewerAlerts,
+        weight: None,
         means: "alerts report only parked services, failed jobs or mounts, and supervisors that stay down after giving up",
         paths: |plan| vec![plan.tree.id.to_string()],
     },
     PlanDeviation {
-        name: "start-does-not-wait",
-        weight: Weight::Common,
+        deviation: Deviation::StartDoesNotWait,
+        weight: None,
         means: "systemctl start returns as soon as the unit itself is ready; to wait for more, use woodward is-up --wait",
         paths: |plan| vec![plan.tree.id.to_string()],
     },
     PlanDeviation {
-        name: "leftovers-killed",
-        weight: Weight::Common,
+        deviation: Deviation::LeftoversKilled,
+        weight: None,
         means: "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`",
         paths: |plan| with_worker(plan, WorkerPlan::signals_leftovers),
     },
     PlanDeviation {
-        name: "hook-rules",
-        weight: Weight::Common,
+        deviation: Deviation::HookRules,
+        weight: None,
         means: "hooks follow systemd's rules for exit statuses and for when `after_stop` runs",
         paths: |plan| {
             with_worker(plan, |it| {
@@ -114,8 +100,8 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
         },
     },
     PlanDeviation {
-        name: "oneshot-rules",
-        weight: Weight::Common,
+        deviation: Deviation::OneShotRules,
+        weight: None,
         means: "a one-shot without `restart` or `limit` is parked after any failure, even if its command has not run; a one-shot waits for an earlier service that has failed to start, also in a manual start",
         paths: |plan| {
             with_child(
@@ -125,20 +111,20 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
         },
     },
     PlanDeviation {
-        name: "sockets-while-down",
-        weight: Weight::Common,
+        deviation: Deviation::SocketsWhileDown,
+        weight: None,
         means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",
         paths: |plan| with_worker(plan, |worker| !worker.listen.is_empty()),
     },
     PlanDeviation {
-        name: "late-blame",
-        weight: Weight::Common,
+        deviation: Deviation::LateBlame,
+        weight: None,
         means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; a running dependency that fails its health check holds back no start",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     PlanDeviation {
-        name: "weaker-after",
-        weight: Weight::Notable,
+        deviation: Deviation::WeakerAfter,
+        weight: None,
         means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait",
         paths: |plan| {
             with_child(plan, |child| match &child.kind {
@@ -148,20 +134,20 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
         },
     },
     PlanDeviation {
-        name: optional::DEVIATION,
-        weight: Weight::Notable,
+        deviation: Deviation::OptionalUnordered,
+        weight: None,
         means: optional::EFFECT,
         paths: optional::supervisors_with_deviation,
     },
     PlanDeviation {
-        name: "follower-rules",
-        weight: Weight::Common,
+        deviation: Deviation::FollowerRules,
+        weight: None,
         means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
         paths: |plan| with_child(plan, |child| !child.restart_with().is_empty()),
     },
     PlanDeviation {
-        name: "apply-restarts-temporary",
-        weight: Weight::Common,
+        deviation: Deviation::ApplyRestartsTemporary,
+        weight: None,
         means: "units apply restarts a running `temporary` service that has changed",
         paths: |plan| with_child(plan, |child| child.restart == Restart::Temporary),
     },
@@ -169,10 +155,8 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
 
 /// Returns the names that `--accept` allows.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
-    let of_plan = PLAN_DEVIATIONS.iter().map(|deviation| deviation.name);
-    let all =
-        rendered.chain(of_plan).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
+    let current = Deviation::ALL.iter().map(|deviation| deviation.name());
+    let all = current.chain(losses::names()).chain(RETIRED);
 
     let mut seen = BTreeSet::new();
     all.filter(move |name| seen.insert(*name))
@@ -181,7 +165,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 /// The deviations that can keep a service down, or expose or damage data, the most serious first.
 const URGENT: &[&str] = &[
     "no-failover",
-    surroundings::WORKING_DIRECTORY,
+    "working-directory",
     "secret-in-unit",
     "external-blocks-boot",
     "start-limit",
@@ -198,8 +182,8 @@ const URGENT: &[&str] = &[
     "no-apply-first",
     "no-busy",
     "ignored-key",
-    DEPENDENTS_COUNT,
-    TRANSIENT_STAYS_DOWN,
+    "dependents-count",
+    "transient-stays-down",
     "restart-stops-first",
     "setup-failure-succeeds",
 ];
@@ -212,17 +196,11 @@ pub(crate) fn rank(name: &str) -> usize {
 /// An occurrence of a deviation in a tree.
 #[derive(Debug)]
 pub(crate) struct Occurrence<'a> {
-    pub name: &'static str,
+    pub deviation: Deviation,
     pub weight: Weight,
     pub path: String,
     /// The effect at this path.
     pub text: &'a str,
-}
-
-impl Occurrence<'_> {
-    pub(crate) fn is_accepted(&self, options: &Options) -> bool {
-        options.accepted.iter().any(|deviation| deviation.name() == self.name)
-    }
 }
 
 /// Returns the deviations of a rendering of `plan`. `is_native` says whether a supervisor has
@@ -236,33 +214,26 @@ pub(crate) fn find<'a>(
     for found in &rendering.deviations {
         let weight = weight_of(found.deviation, &found.path);
         all.push(Occurrence {
-            name: found.deviation.name(),
+            deviation: found.deviation,
             weight,
             path: found.path.clone(),
             text: &found.text,
         });
     }
 
-    for &PlanDeviation { name, weight, means, paths } in PLAN_DEVIATIONS {
+    for &PlanDeviation { deviation, weight, means, paths } in PLAN_DEVIATIONS {
+        let weight = weight.unwrap_or(deviation.weight());
         let paths = paths(plan).into_iter().filter(|path| is_native(path));
-        all.extend(paths.map(|path| Occurrence { name, weight, path, text: means }));
+        all.extend(paths.map(|path| Occurrence { deviation, weight, path, text: means }));
     }
     all
 }
 
 fn weight_of(deviation: Deviation, path: &str) -> Weight {
     match deviation {
-        _ if deviation.is_heavy() => Weight::Major,
         // No crash restarts the root, so its parked children stay down.
         Deviation::ParkingDoesNotLast if path.matches('/').count() == 1 => Weight::Common,
-        Deviation::StartReachesBelow
-        | Deviation::NoDevStdout
-        | Deviation::FailedAfterStop
-        | Deviation::WaitsForParked
-        | Deviation::TimePerCommand
-        | Deviation::OwnVariables
-        | Deviation::LeftoversAsked => Weight::Common,
-        _ => Weight::Notable,
+        _ => deviation.weight(),
     }
 }
 
