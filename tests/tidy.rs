@@ -451,22 +451,6 @@ fn only_the_codec_knows_the_fields_of_events() {
 }
 
 #[test]
-fn only_the_engine_interprets_the_numbers_of_a_restart() {
-    check(|s| {
-        let takes_apart =
-            |line: &str| line.contains("What::Restart {") && !line.contains("What::Restart { .. }");
-
-        let lines =
-            s.product_code(&["engine/", "record/events/"]).filter(|(_, line)| takes_apart(line));
-        lines
-            .map(|(n, _)| {
-                (n, "use What::restart_reason instead of the count and the period".into())
-            })
-            .collect()
-    });
-}
-
-#[test]
 fn commands_take_their_routes_from_the_client() {
     check(|s| {
         let servers = ["control/", "web/", "tools/systemd/installed/server.rs"];
@@ -482,7 +466,7 @@ fn no_code_reads_our_own_messages() {
         "record/events/compat/mod.rs",
         "record/state/compat.rs",
         "control/compat.rs",
-        "cluster/compat.rs",
+        "cluster/store/codec.rs",
         "cluster/guard/preamble.rs",
         // This reads command lines.
         "units/native/spelled.rs",

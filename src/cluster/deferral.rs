@@ -54,9 +54,9 @@ pub(super) async fn prepare(
             Who { by: by.clone(), text: text.clone() },
             text.as_ref().is_some_and(|text| text.contains(NOW)),
         ),
-        Why::Stopped(text) => (
+        Why::Stopped(reason) => (
             stop.map_or_else(Who::default, |Order { by, text }| Who { by, text }),
-            text.contains(NOW),
+            reason.clause.contains(NOW),
         ),
         _ => (Who::default(), false),
     };

@@ -35,7 +35,7 @@ pub fn why(why: &Why) -> String {
         Why::Failback => "failback to a preferred node".to_owned(),
         Why::Rollback(detail) => with_detail("its move has failed", detail),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
-        Why::Stopped(detail) => super::compat::stop_clause(detail),
+        Why::Stopped(stop) => super::store::codec::stop_text(stop),
         Why::Broken(detail) => with_detail("no node is able to run it", detail),
     }
 }

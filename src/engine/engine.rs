@@ -173,6 +173,19 @@ impl Engine {
         }
     }
 
+    /// Like [`Engine::step`], for a caller that sends only [`Event`]s and needs only [`Effect`]s.
+    pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
+        // The engine's own buffer is unused between steps, and borrowing it saves an allocation.
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.step(now, Input::Event(event), &mut outputs);
+        for output in outputs.drain(..) {
+            if let Output::Effect(effect) = output {
+                effects.push(effect);
+            }
+        }
+        self.outputs = outputs;
+    }
+
     fn handle_event(&mut self, event: Event) {
         let child = self.child_of_event(&event);
         match (event, child) {

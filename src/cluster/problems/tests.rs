@@ -90,7 +90,7 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
     let avoid = Value::Avoid(Avoid { why: String::new(), since: 0 });
 
     for (situation, view, expected) in [
-        ("stopped", view(None, Why::Stopped(String::new()), HeartbeatStatus::Fenced), ""),
+        ("stopped", view(None, Why::stopped("stopped"), HeartbeatStatus::Fenced), ""),
         ("drained and shut down", drained(broken(HeartbeatStatus::Absent)), ""),
         ("drained and dead", drained(broken(HeartbeatStatus::Fenced)), "group_broken 3"),
         (

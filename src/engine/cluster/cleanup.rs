@@ -6,29 +6,14 @@
 //! group. An operator forgives it by deleting that record, and so does a node that has fenced this
 //! one.
 //!
-//! Earlier releases know only the failure in the reason of a stopped group, so that is written too.
+//! The reason of a stopped group has the failure too, and keeps the group on that node.
 
 use super::machine::Cluster;
 use super::owners::TransactionDraft;
 use super::place::{Obstacle, Presence};
-use super::register::{Avoid, Owner, Why};
+use super::register::{Avoid, Owner, Stop, Why};
 use super::watch::WatchState;
 use super::{Fencing, Key, Name, Register, Value, Write};
-use crate::interface::compat::{join_failed_cleanup, split_failed_cleanup};
-
-/// The released [`Key`] cannot gain a variant, so the record is a [`Key::Avoid`] for a name that no
-/// node can have. Earlier releases ignore it in placement, and their `forgive` deletes it.
-const RECORD_SUFFIX: &str = " cleanup";
-
-pub(super) fn record_key(group: &Name, node: &str) -> Key {
-    Key::Avoid(group.clone(), format!("{node}{RECORD_SUFFIX}").into())
-}
-
-/// Returns the node whose failed cleanup a key records.
-pub(super) fn node_of_record(key: &Key) -> Option<&str> {
-    let Key::Avoid(_, name) = key else { return None };
-    name.strip_suffix(RECORD_SUFFIX)
-}
 
 /// What one group may have left on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -86,11 +71,11 @@ impl Cleanup {
 impl Register {
     /// Returns the nodes on which the cleanup of a group has failed, each with the failure.
     pub fn failed_cleanups(&self, group: &Name) -> Vec<(Name, &str)> {
-        let entries = self.entries.range(Key::Avoid(group.clone(), Name::default())..);
-        let of_group =
-            entries.take_while(|(key, _)| matches!(key, Key::Avoid(of, _) if of == group));
-        let failures = of_group.filter_map(|(key, (_, value))| match value {
-            Value::Avoid(record) => Some((Name::from(node_of_record(key)?), record.why.as_str())),
+        let entries = self.entries.range(Key::Cleanup(group.clone(), Name::default())..);
+        let failures = entries.map_while(|entry| match entry {
+            (Key::Cleanup(of, node), (_, Value::Avoid(record))) if of == group => {
+                Some((node.clone(), record.why.as_str()))
+            }
             _ => None,
         });
 
@@ -99,11 +84,6 @@ impl Register {
 }
 
 impl Cluster {
-    /// Notes that a cleanup has failed. Call it before [`super::Event::Down`].
-    pub fn note_failed_cleanup(&mut self, group: &Name, why: String) {
-        self.set_cleanup(group, false, Some(why));
-    }
-
     /// Sets whether processes or hooks of a group remain on this host, and which hook has failed.
     /// Call it at least before the first event, [`super::Event::Down`] and
     /// [`super::Event::Fired`].
@@ -147,7 +127,7 @@ impl Cluster {
             let own = failure
                 .record
                 .get_or_insert_with(|| Avoid { why: failure.why.clone(), since: self.wall });
-            let stored = self.register.get(&record_key(&group.name, me));
+            let stored = self.register.get(&Key::Cleanup(group.name.clone(), me.clone()));
             failure.is_stored |= matches!(stored, Some(Value::Avoid(record)) if record == own);
 
             let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
@@ -168,7 +148,7 @@ impl Cluster {
     /// Adds the writes that make this node's records match its failures.
     pub(super) fn store_cleanups(&self, draft: &mut TransactionDraft) {
         for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
-            let key = record_key(&group.name, &self.config.me);
+            let key = Key::Cleanup(group.name.clone(), self.config.me.clone());
             let revision = self.register.revision_of(&key);
             if draft.is_full() {
                 return;
@@ -194,7 +174,7 @@ impl Cluster {
         draft: &mut TransactionDraft,
     ) {
         for of in self.nodes().filter(|of| node.is_none_or(|node| node == *of)) {
-            let key = record_key(group, of);
+            let key = Key::Cleanup(group.clone(), of.clone());
             if let Some((revision, _)) = self.register.entries.get(&key) {
                 draft.require(key.clone(), *revision);
                 draft.writes.push(Write::Delete(key));
@@ -205,11 +185,8 @@ impl Cluster {
             && node.is_none_or(|node| owner.from.as_ref() == Some(node))
         {
             let key = Key::Owner(group.clone());
-            let clean = Owner {
-                why: Why::Stopped(stop.to_owned()),
-                by: self.config.me.clone(),
-                ..owner.clone()
-            };
+            let clean =
+                Owner { why: Why::stopped(stop), by: self.config.me.clone(), ..owner.clone() };
             draft.require(key.clone(), self.register.revision_of(&key));
             draft.put(key, Value::Owner(clean));
         }
@@ -218,8 +195,8 @@ impl Cluster {
     /// Returns the reason of an operator's stop, with a cleanup that has failed in it.
     pub(super) fn stop_with_cleanup(&self, i: usize, why: Why) -> Why {
         match (why, self.local_groups[i].cleanup.failure()) {
-            (Why::Stopped(how), Some(failure)) if self.owned_epoch(i).is_some() => {
-                Why::Stopped(join_failed_cleanup(&how, failure))
+            (Why::Stopped(stop), Some(failure)) if self.owned_epoch(i).is_some() => {
+                Why::Stopped(Stop { failed_cleanup: Some(failure.clone()), ..stop })
             }
             (why, _) => why,
         }
@@ -229,9 +206,9 @@ impl Cluster {
     /// its reason.
     fn unclean_stop(&self, group: &Name) -> Option<(&Owner, (&str, &str))> {
         let (_, owner) = self.register.owner(group)?;
-        let Why::Stopped(reason) = &owner.why else { return None };
+        let Why::Stopped(stop) = &owner.why else { return None };
 
-        Some((owner, split_failed_cleanup(reason)?))
+        Some((owner, (&stop.clause, stop.failed_cleanup.as_deref()?)))
     }
 
     /// Returns the only node on which a stopped group may start, if its cleanup has failed there.

@@ -13,8 +13,8 @@
 //! in fstab or else on the devices. Placement trusts any reading of a device, but a start needs
 //! readings for its own epoch.
 
-use super::checks::{Check, DiskReport, Published};
 use super::machine::Cluster;
+use super::member_entries::{Check, DiskReport, Published};
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::Why;
 use super::{Epoch, Group, Name, Register, View};

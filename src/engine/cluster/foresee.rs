@@ -155,9 +155,14 @@ impl View {
         }
         if let Some((_, owner)) = self.register.owner(group)
             && owner.node.is_none()
-            && let Why::Stopped(why) = &owner.why
+            && let Why::Stopped(stop) = &owner.why
         {
-            reasons.push(format!("not allowed: {why}"));
+            reasons.push(match &stop.failed_cleanup {
+                Some(failure) => {
+                    format!("not allowed: {}; its cleanup failed: {failure}", stop.clause)
+                }
+                None => format!("not allowed: {}", stop.clause),
+            });
         }
         reasons
     }

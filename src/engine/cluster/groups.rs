@@ -329,7 +329,7 @@ impl Cluster {
                 (None, self.handover_after_failure(i, "it stopped unexpectedly".into()))
             }
             (_, Down::Done) => {
-                (None, Handover::because(Why::Stopped("stopped because it has finished".into())))
+                (None, Handover::because(Why::stopped("stopped because it has finished")))
             }
             (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };

@@ -16,7 +16,7 @@
 use super::groups::{GroupState, Handover, NOT_READY_IN_TIME};
 use super::machine::Cluster;
 use super::place::{Placement, PlacementOptions, PlacementResult};
-use super::register::{Owner, Why};
+use super::register::{Destination, Owner, Why};
 use super::{Effect, Epoch, Fact, Key, Name};
 
 impl Cluster {
@@ -105,12 +105,14 @@ impl Cluster {
         let request = self.register.wish(&group.name)?;
         let placement = self.placement();
         let to = match &request.to {
-            Some(to) if placement.refusal(group, to).is_some() => return None,
-            Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => {
+            Destination::Node(to) if placement.refusal(group, to).is_some() => return None,
+            Destination::Node(to)
+                if *to != self.config.me && placement.obstacles(group, to).is_empty() =>
+            {
                 to.clone()
             }
-            Some(_) => return None,
-            None => self.alternative_node(i, &placement)?,
+            Destination::Node(_) | Destination::Nowhere => return None,
+            Destination::AnyNode => self.alternative_node(i, &placement)?,
         };
         Some(Handover { to: Some(to), ..Handover::because(Why::Moved(request.order.clone())) })
     }
@@ -140,7 +142,7 @@ impl Cluster {
 
             let placement = self.placement();
             let rules = &self.config.groups[i];
-            let why = match &request.to {
+            let why = match request.node() {
                 Some(to) if *to == self.config.me => Some(format!("it is on {to} already")),
                 Some(to) => {
                     placement.refusal(rules, to).map(|obstacle| format!("{to}: {obstacle}"))

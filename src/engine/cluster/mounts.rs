@@ -3,9 +3,9 @@
 //! The daemon publishes the wait among this node's checks. A node is better only if its own checks
 //! have found nothing, so the group cannot go back and forth.
 
-use super::checks::Published;
 use super::groups::Handover;
 use super::machine::Cluster;
+use super::member_entries::Published;
 use super::{Name, Register};
 use std::time::Duration;
 

@@ -31,7 +31,7 @@ pub(super) struct Outage {
 }
 
 pub(super) fn stopped_by_an_operator() -> Why {
-    Why::Stopped("stopped by an operator".into())
+    Why::stopped("stopped by an operator")
 }
 
 impl Cluster {

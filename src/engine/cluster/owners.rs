@@ -274,7 +274,7 @@ impl Cluster {
             return self.assign(i, Some(origin), then.why.clone(), placement, draft);
         }
 
-        let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
+        let requested = self.register.wish(&group.name).and_then(|request| request.node());
         let except = if then.to.as_ref() == Some(me) { None } else { Some(me) };
         let is_planned = then.why.is_planned();
         let elsewhere = PlacementOptions {

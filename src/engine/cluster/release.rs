@@ -6,13 +6,10 @@
 //! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and
 //! `cluster/problems/release.rs` reports differences.
 
-use super::checks::Published;
 use super::machine::Cluster;
+use super::member_entries::Published;
 use super::{Name, Register, Value};
 use std::collections::BTreeMap;
-
-/// The start of the name of a group's entry. No tree has a slash in its name.
-const ENTRY: &str = "release/";
 
 /// What a node would run as a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,32 +41,6 @@ pub enum Comparison {
 }
 
 impl Release {
-    /// Returns the entry for [`super::Config::versions`].
-    pub fn entry(&self, group: &str) -> (Name, Name) {
-        let mut text = format!("{} {}", self.files, self.deployed);
-        for (name, value) in &self.variables {
-            text +=
-                &format!(" {name}={}", value.map(|value| value.to_string()).unwrap_or_default());
-        }
-
-        (format!("{ENTRY}{group}").into(), text.into())
-    }
-
-    fn find(versions: &[(Name, Name)], group: &str) -> Option<Release> {
-        let (_, text) =
-            versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))?;
-        let mut words = text.split(' ');
-
-        let files = words.next()?.parse().ok()?;
-        let deployed = words.next()?.parse().ok()?;
-        let variables = words.filter_map(|word| {
-            let (name, value) = word.split_once('=')?;
-            Some((name.parse().ok()?, value.parse().ok()))
-        });
-
-        Some(Release { files, variables: variables.collect(), deployed })
-    }
-
     /// Only the node that runs a group knows for certain which variables are saved.
     fn matches(&self, running: &Release) -> bool {
         let is_same = |name: &u32| match running.variables.get(name) {
@@ -84,7 +55,7 @@ impl Release {
 
 fn compare(group: &str, other: &[(Name, Name)], running: &[(Name, Name)]) -> Comparison {
     if let (Some(other), Some(running)) =
-        (Release::find(other, group), Release::find(running, group))
+        (Published::among(other).release(group), Published::among(running).release(group))
     {
         return match other.deployed.cmp(&running.deployed) {
             _ if other.matches(&running) => Comparison::Same,
@@ -113,7 +84,7 @@ impl Register {
     /// Returns the highest [`Release::deployed`] that any node has published for a group.
     pub fn last_deploy(&self, group: &str) -> u64 {
         let releases = self.entries.values().filter_map(|(_, value)| match value {
-            Value::Epoch(member) => Release::find(&member.versions, group),
+            Value::Epoch(member) => Published::among(&member.versions).release(group),
             _ => None,
         });
         releases.map(|release| release.deployed).max().unwrap_or(0)

@@ -4,7 +4,6 @@
 //! store. It is answered once the watch has delivered the write, so that a client that queries this
 //! node afterwards sees the result. The affected nodes act when their own watch delivers it.
 
-use super::cleanup::node_of_record;
 use super::machine::Cluster;
 use super::owners::TransactionDraft;
 use super::place::{Obstacle, Presence};
@@ -153,7 +152,7 @@ impl Cluster {
         }
 
         let mut transaction =
-            put_transaction(Key::Move(group.clone()), Value::Move(MoveRequest { to, order }));
+            put_transaction(Key::Move(group.clone()), Value::Move(MoveRequest::new(to, order)));
         transaction.conditions.push(Condition::At(Key::Owner(group), epoch.0));
         Ok(transaction)
     }
@@ -284,9 +283,7 @@ impl Cluster {
         };
         let goes = |key: &&Key| match key {
             Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) => of == node,
-            Key::Avoid(group, of) => {
-                of == node || node_of_record(key) == Some(node) || is_gone(group)
-            }
+            Key::Avoid(group, of) | Key::Cleanup(group, of) => of == node || is_gone(group),
             Key::Owner(group) | Key::State(group) | Key::Move(group) | Key::Probe(group) => {
                 is_gone(group)
             }
@@ -372,9 +369,7 @@ impl Cluster {
 
     fn avoid_keys(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {
         let keys = self.register.entries.keys().filter(|key| match key {
-            Key::Avoid(g, n) => {
-                g == group && node_of_record(key).is_none() && node.is_none_or(|node| node == n)
-            }
+            Key::Avoid(g, n) => g == group && node.is_none_or(|node| node == n),
             _ => false,
         });
         keys.cloned().collect()

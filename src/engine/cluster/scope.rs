@@ -148,9 +148,11 @@ impl Cluster {
         };
         match key {
             Key::Owner(group) => self.group_index(group).is_some() || is_kept_apart(group),
-            Key::State(group) | Key::Avoid(group, _) | Key::Move(group) | Key::Probe(group) => {
-                self.group_index(group).is_some()
-            }
+            Key::State(group)
+            | Key::Avoid(group, _)
+            | Key::Cleanup(group, _)
+            | Key::Move(group)
+            | Key::Probe(group) => self.group_index(group).is_some(),
             Key::Epoch(_) | Key::Beat(_) | Key::Drained(_) | Key::Off(_) | Key::Maintenance => true,
         }
     }

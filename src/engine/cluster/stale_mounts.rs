@@ -14,9 +14,9 @@
 //!
 //! `disks` acts on the result.
 
-use super::checks::{Check, Published};
 use super::disks::have_same_uuid;
 use super::machine::Cluster;
+use super::member_entries::{Check, Published};
 use super::place::Presence;
 use super::register::Phase;
 use super::{Epoch, Name, Term};

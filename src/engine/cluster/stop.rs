@@ -4,9 +4,6 @@
 //! move to no node ([`MoveRequest::stop`]). The owner stops the group and releases it as [`Why::Stopped`].
 //! If the owner dies first, the node that takes over does that, after fencing if the group needs
 //! it.
-//!
-//! Earlier releases leave a stopped group alone. An owner of such a release does not find the
-//! target among the group's nodes, so it drops the request and the group keeps running where it is.
 
 use super::machine::Cluster;
 use super::register::{MoveRequest, Order, Owner, Why};
@@ -62,7 +59,7 @@ impl Cluster {
 }
 
 fn stopped_by(order: &Order) -> Why {
-    Why::Stopped(match &order.text {
+    Why::stopped(match &order.text {
         Some(text) => format!("stopped by {}: \"{text}\"", order.by),
         None => format!("stopped by {}", order.by),
     })

@@ -255,10 +255,9 @@ impl Engine {
         let others = group.len() as u32 - 1;
         let strategy = self.nodes[node_index].sup.strategy;
         self.child[child_index].incident = self.current_incident;
-        let (count, period, own_limit) = reason.to_numbers(period);
         self.record_fact(
             child_index,
-            What::Restart { strategy, others, count, intensity, period, own_limit },
+            What::Restart { reason, strategy, others, intensity, period },
         );
         self.restart_with_delay(node_index, child_index, group, delay);
     }
@@ -714,8 +713,7 @@ impl Engine {
             if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         let others = group.len() as u32 - 1;
         let intensity = self.nodes[node_index].sup.intensity;
-        let (count, period, own_limit) =
-            RestartReason::Requested.to_numbers(self.nodes[node_index].sup.period);
+        let period = self.nodes[node_index].sup.period;
         let followers = self.all_followers(child_index, |it| self.is_in_effect(it));
         // The followers of a child that is down keep running until it is back, as after its crash.
         let stops_followers = self.child[child_index].state.is_ready_or_done();
@@ -728,7 +726,7 @@ impl Engine {
         self.child[child_index].incident = self.current_incident;
         self.record_fact(
             child_index,
-            What::Restart { strategy, others, count, intensity, period, own_limit },
+            What::Restart { reason: RestartReason::Requested, strategy, others, intensity, period },
         );
 
         self.begin_group_restart(node_index, child_index, &group, true);

@@ -56,25 +56,20 @@ pub enum What {
     },
     /// A health check failed.
     Sick,
-    /// The supervisor decided to restart this child. [`What::restart_reason`] says why.
+    /// The supervisor decided to restart this child.
     Restart {
+        /// Why the child is restarted, and whether that counts.
+        reason: RestartReason,
         /// The strategy applied.
         strategy: Strategy,
         /// How many other children stop or start with it.
         others: u32,
-        /// The number of restarts in the window, including this one. It is 0 if the restart is not
-        /// counted.
-        count: u32,
         /// The most restarts allowed within `period`.
         intensity: u32,
         /// The length of the restart window in seconds.
         period: u32,
-        /// The restart counts against the child's own limit, not the supervisor's.
-        own_limit: bool,
     },
     /// The child is restarted because it is in the restart group of a sibling.
-    ///
-    /// [`crate::Engine::handle`] also reports a [`crate::Blame`] in this way, without a generation.
     DraggedAlong {
         /// The sibling that caused it.
         with: PathId,
@@ -155,7 +150,6 @@ pub enum What {
 
 /// Why a child is restarted, and whether that counts toward a restart limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestartReason {
     /// It has exited, and the restart counts.
     Counted {

@@ -1,6 +1,5 @@
 //! The types that an embedder passes to the engine and gets back from it.
 
-pub(super) mod compat;
 pub mod effect;
 pub mod event;
 pub mod fact;

@@ -1,4 +1,4 @@
-//! Replay files, which record the input of an engine as text, and a stepper that replays them.
+//! Replay files, which record the input of an engine as text.
 //!
 //! ```text
 //! # Definitions: each supervisor before its children. Times are in milliseconds; defaults are OTP's.
@@ -28,7 +28,7 @@ use crate::interface::spec::{
     AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, Status, Strategy,
     Supervisor, Tree, Worker,
 };
-use crate::{Effect, Engine, Input, Time};
+use crate::{Input, Time};
 use std::fmt::{self, Display, Write};
 
 /// A recorded sequence of inputs.
@@ -62,43 +62,6 @@ impl Display for ReplayError {
 }
 
 impl std::error::Error for ReplayError {}
-
-/// An iterator that feeds a replay to an engine, one input event at a time.
-#[derive(Debug)]
-pub struct Stepper {
-    /// The engine, in its state after the steps so far.
-    pub engine: Engine,
-    events: std::vec::IntoIter<(Time, Event)>,
-}
-
-/// One step of a replay: an input event and its effects.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Step {
-    /// The time of the input event.
-    pub at: Time,
-    /// The input event.
-    pub event: Event,
-    /// The effects that the engine produced.
-    pub effects: Vec<Effect>,
-}
-
-impl Stepper {
-    /// Creates a stepper with a new engine, positioned before the first event.
-    pub fn new(replay: Replay) -> Stepper {
-        Stepper { engine: Engine::new(), events: replay.events.into_iter() }
-    }
-}
-
-impl Iterator for Stepper {
-    type Item = Step;
-
-    fn next(&mut self) -> Option<Step> {
-        let (at, event) = self.events.next()?;
-        let mut effects = Vec::new();
-        self.engine.handle(at, event.clone(), &mut effects);
-        Some(Step { at, event, effects })
-    }
-}
 
 // ---------------------------------------------------------------------- writing
 

@@ -416,7 +416,8 @@ impl<'a> Field<'a> for End<'a> {
     }
 }
 
-/// The stored fields are those of the engine's released `What::Restart`.
+/// The reason has no field of its own. A `count` of 0 marks a restart that does not count, and
+/// `own_limit` and `period` tell its kinds apart.
 impl Field<'_> for Restart {
     fn read(line: &FactLine, _: &str) -> Self {
         let number = |name| Option::<u32>::read(line, name);
@@ -425,7 +426,12 @@ impl Field<'_> for Restart {
         let period = number("period").unwrap_or(0);
 
         Restart {
-            reason: RestartReason::from_numbers(count, period, line.flag("own_limit")),
+            reason: match (count, period, line.flag("own_limit")) {
+                (0, _, false) => RestartReason::Requested,
+                (0, 0, true) => RestartReason::AfterLongRun,
+                (0, _, true) => RestartReason::External,
+                (count, _, own_limit) => RestartReason::Counted { count, own_limit },
+            },
             strategy: line.word("strategy").and_then(Strategy::named),
             others: number("others").unwrap_or(0),
             intensity: number("intensity").unwrap_or(0),
@@ -434,7 +440,12 @@ impl Field<'_> for Restart {
     }
 
     fn write(self, fields: &mut Fields, _: &str) {
-        let (count, period, own_limit) = self.reason.to_numbers(self.period);
+        let (count, period, own_limit) = match self.reason {
+            RestartReason::Requested => (0, self.period, false),
+            RestartReason::AfterLongRun => (0, 0, true),
+            RestartReason::External => (0, self.period, true),
+            RestartReason::Counted { count, own_limit } => (count, self.period, own_limit),
+        };
 
         self.strategy.map(|strategy| strategy.name()).write(fields, "strategy");
         Some(self.others).write(fields, "others");

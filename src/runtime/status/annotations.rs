@@ -115,7 +115,7 @@ pub(in crate::runtime) struct Circumstances<'a> {
 }
 
 fn is_requested_restart(what: What) -> bool {
-    what.restart_reason() == Some(RestartReason::Requested)
+    matches!(what, What::Restart { reason: RestartReason::Requested, .. })
 }
 
 /// Returns the cause of a supervisor that gave up for a reason that names no service.

@@ -17,7 +17,8 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec;
 use woodward_engine::view::State;
 use woodward_engine::{
-    Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb,
+    Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, Output, PathId, Reason, ReqId, Time,
+    Verb,
 };
 
 use super::fault::{FaultKind, SimulatedFault};
@@ -210,10 +211,23 @@ impl<'p> World<'p> {
                 Exit::Code(_) | Exit::Signal(_) | Exit::Unknown => Reason::Crash,
             });
         }
-        let mut effects = Vec::new();
-        self.engine.handle(self.now, event, &mut effects);
-        for effect in effects {
-            self.carry_out(effect);
+        let mut outputs = Vec::new();
+        self.engine.step(self.now, event.into(), &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Effect(effect) => self.carry_out(effect),
+                Output::Blame(blame) => {
+                    let [path, dependency] =
+                        [blame.path, blame.dependency].map(|id| self.engine.path(id));
+                    self.facts.push(FactLine::of_blame(
+                        self.now.0,
+                        blame.incident,
+                        &path,
+                        &dependency,
+                    ));
+                }
+                _ => {}
+            }
         }
     }
 

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use woodward_engine::cluster::split_failed_cleanup;
-
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
     print_result, refuse_while_unfenced, submit, timed_out,
@@ -113,7 +111,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     )?;
 
     let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
-    if let Some((_, failure)) = split_failed_cleanup(&part.why)
+    if let Some(failure) = part.failed_cleanup()
         && is_stopped(&part)
     {
         let node = part.from.as_deref().unwrap_or("its node");
@@ -141,7 +139,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let message =
         format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
     Err(Failure::new(Code::Failed, message).hint(format!(
-        "either an operator cancelled the stop or started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
+        "an operator has cancelled the stop or started the group again; run `woodward stop {group}` on {node}"
     )))
 }
 

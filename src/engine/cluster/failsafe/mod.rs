@@ -30,16 +30,11 @@ mod owner;
 mod standby;
 
 use super::machine::Cluster;
-use super::register::{Member, Phase};
+use super::register::Phase;
 use super::{Effect, Epoch, Name, Term};
 use crate::interface::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The name of the entry in [`Member::versions`] that has a node's address. With the name of a
-/// group appended, the entry lists that group's nodes. No tree has a slash in its name, and earlier
-/// releases preserve such entries.
-const ENTRY: &str = "failsafe/";
 
 /// The failsafe configuration of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -144,15 +139,6 @@ pub(super) struct Failsafe {
     contacts: BTreeMap<Name, Time>,
     inbox: Vec<Message>,
     outbox: Vec<(Name, Message)>,
-}
-
-/// Returns a node's published entry for a group, or its address if `group` is empty.
-fn entry<'m>(member: &'m Member, group: &str) -> Option<&'m Name> {
-    member
-        .versions
-        .iter()
-        .find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))
-        .map(|(_, value)| value)
 }
 
 impl Cluster {

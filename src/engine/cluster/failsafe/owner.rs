@@ -1,9 +1,10 @@
 //! The owner's side of failsafe mode: publishes who may claim its groups, and asks those nodes for
 //! promises.
 
-use super::{ENTRY, Message, Promise, Saved, entry};
+use super::{Message, Promise, Saved};
 use crate::cluster::groups::{GroupState, Handover};
 use crate::cluster::machine::Cluster;
+use crate::cluster::member_entries::{self, Published};
 use crate::cluster::register::{Member, Why};
 use crate::cluster::{Effect, Epoch, Name};
 use crate::interface::time::Time;
@@ -21,9 +22,8 @@ impl Cluster {
             self.failsafe.config.groups.contains(&group.name)
                 && group.nodes.contains(&self.config.me)
         });
-        let lists = groups
-            .map(|group| (format!("{ENTRY}{}", group.name).into(), group.nodes.join(" ").into()));
-        lists.chain([(ENTRY.into(), address.clone())]).collect()
+        let lists = groups.map(|group| member_entries::failsafe_nodes(&group.name, &group.nodes));
+        lists.chain([member_entries::failsafe_address(address)]).collect()
     }
 
     /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it
@@ -38,13 +38,14 @@ impl Cluster {
                 .register
                 .member(node)
                 .ok_or_else(|| format!("{node} has not joined the cluster"))?;
-            let address = entry(member, "").ok_or_else(|| {
-                format!("{node} has no `failsafe_address` or runs an earlier release")
-            })?;
-            Ok::<_, String>((node.clone(), address.clone()))
+            let address =
+                Published::among(&member.versions).failsafe_address().ok_or_else(|| {
+                    format!("{node} has no `failsafe_address` or runs an earlier release")
+                })?;
+            Ok::<_, String>((node.clone(), Name::from(address)))
         };
         address_of(owner)?;
-        let list = self.register.member(owner).and_then(|member| entry(member, group));
+        let list = Published::of(&self.register, owner).failsafe_nodes(group);
         let list = list.ok_or_else(|| format!("`failsafe` is off for {group} on {owner}"))?;
         // An earlier release would claim the group even if it is not on the list.
         let has_group = |node: &&Name| {
@@ -53,7 +54,7 @@ impl Cluster {
         for node in self.nodes().filter(has_group) {
             address_of(node)?;
         }
-        list.split(' ')
+        list.into_iter()
             .filter(|node| *node != &**owner)
             .map(|node| address_of(&node.into()))
             .collect()
@@ -82,10 +83,11 @@ impl Cluster {
     /// that. Promises do not count while a change of the lists is in flight, so such a change
     /// waits until the store responds.
     pub(in crate::cluster) fn begin_announcement(&mut self, new: &Member) -> bool {
-        let lists = |member: &Member| -> Vec<(Name, Name)> {
-            member.versions.iter().filter(|(name, _)| name.starts_with(ENTRY)).cloned().collect()
+        let is_same = |known: &Member| {
+            Published::among(&known.versions)
+                .has_same_failsafe_entries(Published::among(&new.versions))
         };
-        if self.register.member(&self.config.me).is_some_and(|known| lists(known) == lists(new)) {
+        if self.register.member(&self.config.me).is_some_and(is_same) {
             return true;
         }
         if self.needs_promises() && self.may_ask() {

@@ -1,9 +1,9 @@
 //! The standby's side of failsafe mode: gives promises, and delays whatever would break them.
 
-use super::{Message, Promise, entry};
+use super::{Message, Promise};
 use crate::cluster::fencing::FenceState;
 use crate::cluster::machine::Cluster;
-use crate::cluster::{Key, Name};
+use crate::cluster::{Key, Name, Published};
 use crate::interface::time::Time;
 
 impl Cluster {
@@ -98,9 +98,10 @@ impl Cluster {
         let member = last_owner.and_then(|node| {
             self.register.member(node).filter(|one| one.fenced.as_ref() != Some(node))
         });
-        let list = member.and_then(|member| entry(member, group));
-        if let (Some(owner), Some(list)) = (owner, list)
-            && !list.split(' ').any(|node| node == &**me)
+        let list =
+            member.and_then(|member| Published::among(&member.versions).failsafe_nodes(group));
+        if let (Some(owner), Some(list)) = (owner, &list)
+            && !list.contains(&&**me)
             && !self.register.is_off(owner)
         {
             return None;
@@ -133,10 +134,10 @@ impl Cluster {
     /// whether `node` runs on promises.
     pub(in crate::cluster) fn takeover_time(&self, node: &Name) -> Option<Time> {
         let promised = self.promises_end(|_, owner| owner == node);
-        let member = self.register.member(node);
+        let published = Published::of(&self.register, node);
         let owned =
             || self.owned_groups().filter(|(_, owner)| *owner == node).map(|(group, _)| group);
-        if owned().all(|group| member.and_then(|member| entry(member, group)).is_none()) {
+        if owned().all(|group| published.failsafe_nodes(group).is_none()) {
             return Some(promised);
         }
         let known = owned().filter(|group| self.group_index(group).is_some());

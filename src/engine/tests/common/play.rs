@@ -38,7 +38,7 @@ use woodward_engine::event::FailedStart;
 use woodward_engine::trace::Replay;
 use woodward_engine::{
     ApplyWaits, Effect, Engine, Event, Exit, Found, FoundState, Gen, Input, Key, Output, PathId,
-    Prospect, Reply, ReqId, Saved, Time, Verb, What,
+    Prospect, Reply, ReqId, RestartReason, Saved, Time, Verb, What,
 };
 
 /// Runs a script and checks that each input produces exactly the expected output.
@@ -386,7 +386,10 @@ impl ScriptRunner {
             Effect::Fact(fact) => {
                 let name = self.name(fact.path);
                 match fact.what {
-                    What::Restart { count, .. } => format!("restart {name} {count}"),
+                    What::Restart { reason: RestartReason::Counted { count, .. }, .. } => {
+                        format!("restart {name} {count}")
+                    }
+                    What::Restart { .. } => format!("restart {name} 0"),
                     What::Backoff { until, .. } => format!("backoff {name} {}", until.0),
                     What::LimitExceeded { .. } => format!("limit {name}"),
                     What::Parked { until: None } => format!("parked {name}"),

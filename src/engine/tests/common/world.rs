@@ -25,7 +25,7 @@ use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
     Apply, Blame, Effect, Engine, Event, Exit, Found, FoundState, Gen, Input, Output, Reason,
-    Reply, ReqId, Saved, Time, Verb, What,
+    Reply, ReqId, RestartReason, Saved, Time, Verb, What,
 };
 
 /// The features and faults that a random world includes.
@@ -791,7 +791,12 @@ impl World {
                     What::LimitExceeded { .. } if self.engine.trial(fact.path) != Trial::None => {
                         self.windows.remove(path.rsplit_once('/').map_or("", |(above, _)| above));
                     }
-                    What::Restart { count, intensity, period, own_limit, .. } if count > 0 => {
+                    What::Restart {
+                        reason: RestartReason::Counted { count, own_limit },
+                        intensity,
+                        period,
+                        ..
+                    } => {
                         assert!(
                             self.mix.applies > 0 || !self.jobs.contains(&path),
                             "the job {path} is restarted"

@@ -2,7 +2,6 @@
 
 use crate::play::{ScriptRunner, check_apply};
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Effect, Event, Exit};
 
 const ROOT: &str = "supervisor t order=dependencies intensity=1 period=600 contains_failures";
 
@@ -390,15 +389,4 @@ fn services_that_a_supervisor_can_do_without_are_not_blamed() {
          d/a: stop => ask d/a 5000
          w exit 1 => restart w 1, start w",
     );
-}
-
-#[test]
-fn the_released_function_reports_blame_as_a_fact() {
-    let mut stage = shapes()[0].after("DB: stop");
-    let exit = Event::Ended { generation: row(&stage, "w").generation, exit: Exit::Code(1) };
-    let mut effects = Vec::new();
-    stage.engine.handle(stage.now, exit, &mut effects);
-
-    let Some(Effect::Fact(fact)) = effects.last() else { panic!("{effects:?}") };
-    assert_eq!(fact.blamed_dependency(), stage.engine.find("t/db"));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use woodward_engine::spec::{Kind, Tree};
-use woodward_engine::{Effect, Engine, Event, Exit, Gen, ReqId, Time, Verb, What};
+use woodward_engine::{Effect, Engine, Event, Exit, Gen, Output, ReqId, Time, Verb, What};
 
 use super::trees::Random;
 use crate::plan::WorkerPlan;
@@ -101,11 +101,28 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
-        let mut effects = Vec::new();
-        self.engine.handle(self.now, event, &mut effects);
-        for effect in effects {
-            self.carry_out(effect);
+        let mut outputs = Vec::new();
+        self.engine.step(self.now, event.into(), &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Effect(effect) => self.carry_out(effect),
+                Output::Blame(blame) => {
+                    let [path, dependency] =
+                        [blame.path, blame.dependency].map(|id| self.engine.path(id));
+                    self.blames += 1;
+                    self.record(FactLine::of_blame(self.now.0, blame.incident, &path, &dependency));
+                }
+                _ => {}
+            }
         }
+    }
+
+    fn record(&mut self, line: FactLine) {
+        let restarts = self.tally.count_restarts(&line);
+        if let Some(service) = self.services.get_mut(&line.path) {
+            service.tallied += restarts;
+        }
+        self.facts.push(line);
     }
 
     fn carry_out(&mut self, effect: Effect) {
@@ -132,19 +149,16 @@ impl World {
                 let is_worker = self.engine.row(fact.path).is_none_or(|row| row.key.is_some());
                 let extras = Extras { worker: is_worker.then_some(&plan), ..Extras::default() };
                 let line = FactLine::of(&fact, &context, &extras);
-                let restarts = self.tally.count_restarts(&line);
 
-                if let Some(service) = self.services.get_mut(&line.path) {
-                    service.tallied += restarts;
-                    if fact.what == What::Ready {
-                        service.up = Some(fact.generation);
-                        service.runs.push((self.now.0, u64::MAX));
-                    }
+                if fact.what == What::Ready
+                    && let Some(service) = self.services.get_mut(&line.path)
+                {
+                    service.up = Some(fact.generation);
+                    service.runs.push((self.now.0, u64::MAX));
                 }
                 self.limits_exceeded +=
                     usize::from(matches!(fact.what, What::LimitExceeded { .. }));
-                self.blames += usize::from(fact.blamed_dependency().is_some());
-                self.facts.push(line);
+                self.record(line);
             }
             Effect::TreeEnded { .. } => self.has_ended = true,
             Effect::Close { .. } | Effect::Reply { .. } => {}

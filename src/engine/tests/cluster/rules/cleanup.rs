@@ -10,7 +10,7 @@ const FAILURE: &str = "after_stop umount: exit 32";
 fn world(fencing: Fencing) -> World {
     let mut world = World::new("h1 h2", &[Group { fencing, ..group("db", "h1 h2") }]);
     world.run(5000);
-    world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world.node("h1").cluster.set_cleanup(&name("db"), false, Some(FAILURE.into()));
     world
 }
 
@@ -86,7 +86,7 @@ fn a_group_without_fencing_leaves_only_when_it_is_forgiven_or_its_node_is_dead()
         );
         assert_eq!(world.register.failed_cleanups(&name("db")), [(name("h1"), FAILURE)]);
 
-        world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+        world.node("h1").cluster.set_cleanup(&name("db"), false, Some(FAILURE.into()));
         give_up(&mut world);
         if is_forgiven {
             world
@@ -128,7 +128,7 @@ fn no_failback_is_attempted_until_the_hook_has_succeeded() {
     let groups = [with_auto_failback(group("db", "h1 h2"), false)];
     let mut world = World::new("h2", &groups);
     world.run(5000);
-    world.node("h2").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world.node("h2").cluster.set_cleanup(&name("db"), false, Some(FAILURE.into()));
     world.boot("h1", &groups);
     world.run(200_000);
     assert_eq!(world.assignments("db"), 1);
@@ -169,12 +169,14 @@ fn a_stopped_group_starts_again_where_its_cleanup_has_failed() {
         .expect("it is stored");
     world.run(1000);
 
-    world.node("h2").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world.node("h2").cluster.set_cleanup(&name("db"), false, Some(FAILURE.into()));
     world
         .request("h1", Request::Stop { group: name("db"), order: by_ana() })
         .expect("it is stored");
     world.run(1000);
-    assert!(matches!(world.owner("db"), (None, Some(Why::Stopped(why))) if why.ends_with(FAILURE)));
+    assert!(
+        matches!(world.owner("db"), (None, Some(Why::Stopped(stop))) if stop.failed_cleanup.as_deref() == Some(FAILURE))
+    );
 
     world.request("h1", Request::Start { group: name("db") }).expect("it is stored");
     world.run(1000);
@@ -197,7 +199,7 @@ fn a_stopped_group_starts_on_another_node_only_after_its_failed_cleanup_is_forgi
 
     world.request("h2", Request::Forgive { group: name("db"), node: None }).expect("it is stored");
     world.run(1000);
-    assert_eq!(world.owner("db"), (None, Some(Why::Stopped("stopped by ana".into()))));
+    assert_eq!(world.owner("db"), (None, Some(Why::stopped("stopped by ana"))));
     world.request("h2", start).expect("it is stored");
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
@@ -211,7 +213,7 @@ fn a_standby_that_comes_later_fences_the_node_too() {
         let mut world = World::new("h1", &groups);
         world.run(5000);
         world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
-        world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+        world.node("h1").cluster.set_cleanup(&name("db"), false, Some(FAILURE.into()));
         if shuts_down {
             world.send_event(
                 "h1",

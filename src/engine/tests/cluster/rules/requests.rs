@@ -80,7 +80,7 @@ fn the_preview_matches_the_real_failover() {
 fn an_impossible_move_request_is_dropped_and_reported() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    let move_request = MoveRequest { to: Some(name("h2")), order: by_ana() };
+    let move_request = MoveRequest::new(Some(name("h2")), by_ana());
     world.kill("h2");
     world.run(4000);
     world.put(Key::Move(name("db")), Value::Move(move_request));

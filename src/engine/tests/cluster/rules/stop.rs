@@ -9,7 +9,7 @@ fn stop() -> Request {
 }
 
 fn assert_stopped(world: &World) {
-    assert_eq!(world.owner("db"), (None, Some(Why::Stopped("stopped by ana".into()))));
+    assert_eq!(world.owner("db"), (None, Some(Why::stopped("stopped by ana"))));
     assert_eq!(world.runs_on("db"), None);
 }
 

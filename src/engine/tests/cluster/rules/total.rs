@@ -43,7 +43,7 @@ impl Generator {
             Why::Left,
             Why::Rejoined,
             Why::Moved(by_ana()),
-            Why::Stopped(words.clone()),
+            Why::stopped(words.clone()),
             Why::Broken(words.clone()),
             Why::Rollback(words),
             Why::Follows(node),
@@ -92,7 +92,7 @@ impl Generator {
             5 | 6 => (Key::Owner(group), Value::Owner(owner)),
             7 => (Key::State(group), Value::State(state)),
             8 => (Key::Avoid(group, node), Value::Avoid(Avoid { why: "?".into(), since: 0 })),
-            9 => (Key::Move(group), Value::Move(MoveRequest { to, order: by_ana() })),
+            9 => (Key::Move(group), Value::Move(MoveRequest::new(to, by_ana()))),
             10 => (Key::Probe(group), Value::Probe(Probe { node, epoch, result })),
             11 => (Key::Off(node), Value::Off(Off { order: by_ana(), term: Term(self.below(9)) })),
             12 => (

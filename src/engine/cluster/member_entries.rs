@@ -1,12 +1,17 @@
-//! The one codec for what a node has found out about itself.
+//! The one codec for what a node publishes about itself: its releases, its failsafe lists and the
+//! results of its checks.
 //!
-//! The results are entries of [`super::register::Member::versions`], where earlier releases ignore
-//! those that they do not know. Nodes of different releases read each other's entries, so a
-//! released name or text never changes. Each change of an entry rewrites the membership record, so
-//! an entry contains nothing that changes all the time.
+//! These are entries of [`super::register::Member::versions`]. A node ignores the entries that it
+//! does not know, and preserves them when it ends another node's term. Nodes of different releases
+//! read each other's entries, so a name or text never changes. Each change of an entry rewrites the
+//! membership record, so an entry contains nothing that changes all the time.
 
+use super::release::Release;
 use super::{Epoch, Name, Register};
 
+// No tree has a slash in its name, so none of these names is that of a fingerprint.
+const RELEASE: &str = "release/";
+const FAILSAFE: &str = "failsafe/";
 const MARKER: &str = "check/";
 const LACKS: &str = "check/lacks/";
 const UNMOUNTED: &str = "check/unmounted/";
@@ -113,6 +118,29 @@ impl Check<'_> {
     }
 }
 
+impl Release {
+    /// Returns the entry for [`super::Config::versions`].
+    pub fn entry(&self, group: &str) -> (Name, Name) {
+        let mut text = format!("{} {}", self.files, self.deployed);
+        for (name, value) in &self.variables {
+            text +=
+                &format!(" {name}={}", value.map(|value| value.to_string()).unwrap_or_default());
+        }
+
+        (format!("{RELEASE}{group}").into(), text.into())
+    }
+}
+
+/// Returns the entry with the address at which a node receives failsafe messages.
+pub(super) fn failsafe_address(address: &Name) -> (Name, Name) {
+    (FAILSAFE.into(), address.clone())
+}
+
+/// Returns the entry with the nodes that may claim a failsafe group.
+pub(super) fn failsafe_nodes(group: &str, nodes: &[Name]) -> (Name, Name) {
+    (format!("{FAILSAFE}{group}").into(), nodes.join(" ").into())
+}
+
 /// A mount point begins with a slash, which the name of a group never contains.
 fn disk_name(group: &str, point: &str) -> String {
     format!("{group}{point}")
@@ -178,6 +206,32 @@ impl<'r> Published<'r> {
     fn find_with_epoch(self, prefix: &str, rest: &str) -> Option<(Epoch, &'r str)> {
         let (epoch, text) = self.find(prefix, rest)?.split_once(' ')?;
         Some((Epoch(epoch.parse().ok()?), text))
+    }
+
+    pub(super) fn release(self, group: &str) -> Option<Release> {
+        let mut words = self.find(RELEASE, group)?.split(' ');
+
+        let files = words.next()?.parse().ok()?;
+        let deployed = words.next()?.parse().ok()?;
+        let variables = words.filter_map(|word| {
+            let (name, value) = word.split_once('=')?;
+            Some((name.parse().ok()?, value.parse().ok()))
+        });
+
+        Some(Release { files, variables: variables.collect(), deployed })
+    }
+
+    pub(super) fn failsafe_address(self) -> Option<&'r str> {
+        self.find(FAILSAFE, "")
+    }
+
+    pub(super) fn failsafe_nodes(self, group: &str) -> Option<Vec<&'r str>> {
+        Some(self.find(FAILSAFE, group)?.split(' ').collect())
+    }
+
+    pub(super) fn has_same_failsafe_entries(self, other: Published<'_>) -> bool {
+        let is_failsafe = |entry: &&(Name, Name)| entry.0.starts_with(FAILSAFE);
+        self.0.iter().filter(is_failsafe).eq(other.0.iter().filter(is_failsafe))
     }
 
     /// Returns whether the node runs a woodward that makes checks.
