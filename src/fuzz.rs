@@ -184,10 +184,10 @@ pub fn stored_alerts(data: &[u8]) {
     alert::monitor::fuzz::stored_alerts(data);
 }
 
-/// Reads the sentences in a row of an earlier release.
+/// Reads a cause that an early release has stored as a sentence.
 pub fn older_row(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    record::state::fuzz::older_row(&text);
+    text.lines().for_each(record::state::fuzz::cause);
     record::state::fuzz::comment(&text);
 }
 

@@ -413,7 +413,7 @@ fn only_the_codec_knows_the_fields_of_events() {
     // The journal gets every field under its name, and `capi` is a client of the released API.
     let except = [
         "record/events/codec.rs",
-        "record/events/compat/mod.rs",
+        "record/events/codec/sentences.rs",
         "record/events/fact.rs",
         "record/destinations/journal.rs",
         "capi/",
@@ -462,10 +462,9 @@ fn commands_take_their_routes_from_the_client() {
 #[test]
 fn no_code_reads_our_own_messages() {
     let except = [
-        // These read what earlier releases have sent or stored.
-        "record/events/compat/mod.rs",
-        "record/state/compat.rs",
-        "control/compat.rs",
+        // These read what other releases have stored.
+        "record/events/codec/sentences.rs",
+        "record/state/cause_text.rs",
         "cluster/store/codec.rs",
         "cluster/guard/preamble.rs",
         // This reads command lines.

@@ -505,7 +505,7 @@ impl LastKnown {
 
     /// Returns the last failure or exit of the service that made the tree give up.
     pub(crate) fn culprit_event(&self) -> Option<&FactLine> {
-        let recorded = self.end_event().and_then(condition::tree_failure);
+        let recorded = self.end_event().and_then(FactLine::tree_failure);
         let is_culprit = |path: &str| match recorded.as_ref().and_then(Cause::culprit) {
             Some((culprit, _)) => path == culprit,
             None => self.rows.iter().any(|row| row.path == path && row.kind != Kind::Supervisor),
@@ -518,7 +518,7 @@ impl LastKnown {
 
     fn cause_of_failure(&self) -> Option<Cause> {
         let end = self.end_event()?;
-        let recorded = condition::tree_failure(end)?;
+        let recorded = end.tree_failure()?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for
         // it.
         if end.give_up_text().is_none()

@@ -273,7 +273,7 @@ mod tests {
         let context =
             RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
-        let row = &crate::record::state::compat::read(shown.rows[0].clone());
+        let row = &crate::record::state::samples::typed(shown.rows[0].clone());
         let verdict = &crate::record::analysis::condition::RowCondition::new(
             Condition::Starting,
             "It is starting.",

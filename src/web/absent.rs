@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::history::Histories;
 use crate::control::offline::LastKnown;
 use crate::os::clock;
-use crate::record::analysis::condition::{self, Condition, Report};
+use crate::record::analysis::condition::{Condition, Report};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, rfc3339};
@@ -206,7 +206,7 @@ impl Tree {
             row.health = None;
             *row = ChildState::new(Row { reason: None, ..row.row.clone() });
         }
-        rows[0].set_cause(condition::tree_failure(end));
+        rows[0].set_cause(end.tree_failure());
         Report::of(rows, now)
     }
 }

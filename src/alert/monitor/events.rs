@@ -8,9 +8,7 @@ use woodward_engine::{Exit, Reason};
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::Tracker;
 use crate::plan::ChildPath;
-use crate::record::analysis::condition::{
-    CRITICAL_AFTER, ProblemKind, RowFault, tree_failure_cause,
-};
+use crate::record::analysis::condition::{CRITICAL_AFTER, ProblemKind, RowFault};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
@@ -308,7 +306,7 @@ impl EventReader {
                 self.ended.remove(path);
             }
             EventKind::TreeEnded => {
-                if let Some(cause) = tree_failure_cause(event) {
+                if let Some(cause) = event.tree_failure_text() {
                     let cause = format!("It gave up: {cause}.");
                     let fault = RowFault::new(path, ProblemKind::TreeEnded, true, cause);
                     self.ended.insert(path.clone(), fault);

@@ -342,13 +342,9 @@ fn explain_from_history(
 }
 
 /// Returns the rows at and above `path`, if a hold has kept that child down.
-fn rows_under_hold<'a>(last: &'a offline::LastKnown, path: &str) -> Option<Vec<&'a Row>> {
-    let rows: Vec<&Row> = last
-        .rows
-        .iter()
-        .map(|it| &it.row)
-        .filter(|row| format::is_within(path, &row.path))
-        .collect();
+fn rows_under_hold(last: &offline::LastKnown, path: &str) -> Option<Vec<ChildState>> {
+    let rows: Vec<ChildState> =
+        last.rows.iter().filter(|row| format::is_within(path, &row.path)).cloned().collect();
     let is_down =
         rows.last().is_some_and(|row| matches!(row.state, State::Stopped | State::Parked));
     let is_held = rows.iter().any(|row| row.held.is_some());

@@ -1,5 +1,8 @@
 //! The encoder and the decoder between typed events and the JSON fields of a [`FactLine`]. No other
-//! code knows those fields. [`super::compat`] adds what earlier releases did not record.
+//! code knows those fields. A history mixes releases, so [`sentences`] completes each event that
+//! an early release has recorded only as text.
+
+mod sentences;
 
 use std::borrow::Cow;
 
@@ -8,7 +11,6 @@ use serde_json::{Map, Value, json};
 use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{Exit, Reason, RestartReason};
 
-use super::compat;
 use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
@@ -42,8 +44,17 @@ impl FactLine {
     /// Decodes the event, whichever release has recorded it.
     pub(crate) fn event(&self) -> EventData<'_> {
         let mut event = EventData::decode(self);
-        compat::complete(&mut event, self);
+        sentences::complete(&mut event, self);
         event
+    }
+
+    /// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was
+    /// stopped or finished its work.
+    pub(crate) fn tree_failure(&self) -> Option<Cause> {
+        match self.event() {
+            EventData::TreeEnded { failure: Some(failure), .. } => Some(failure),
+            _ => sentences::tree_failure(self),
+        }
     }
 
     /// Adds data that does not depend on the kind of the event, such as [`Marks`].
@@ -121,7 +132,7 @@ impl FactLine {
         }
 
         let event = self.event();
-        let cause = stated_cause(&event).or_else(|| compat::cause(&event, self));
+        let cause = stated_cause(&event).or_else(|| sentences::cause(&event, self));
         match event {
             EventData::DependencyDown { .. } if self.keeps_own_cause() => None,
             _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
@@ -374,7 +385,7 @@ impl Field<'_> for Option<Exit> {
             Some(Exit::Signal(signal))
         } else if let Some(reason) = Option::<Reason>::read(line, name) {
             Some(Exit::Reason(reason))
-        } else if line.flag("unobserved") || compat::was_unobserved(line) {
+        } else if line.flag("unobserved") || sentences::was_unobserved(line) {
             Some(Exit::Unknown)
         } else {
             None

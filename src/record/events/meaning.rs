@@ -363,6 +363,12 @@ impl FactLine {
         if let EventData::TreeEnded { cause, .. } = self.event() { cause } else { None }
     }
 
+    /// Like [`FactLine::tree_failure`], as the text that was recorded.
+    pub(crate) fn tree_failure_text(&self) -> Option<&str> {
+        let has_failed = self.meaning() == Meaning::TreeEnd { is_failure: true };
+        has_failed.then(|| self.give_up_text().unwrap_or_else(|| self.outcome()))
+    }
+
     /// Returns the epoch of the failover group that the event is about.
     pub(crate) fn epoch(&self) -> Option<u64> {
         match self.event() {

@@ -1,8 +1,7 @@
 //! The typed record of a child: what is wanted, what is actual, and why.
 //!
-//! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the
-//! row are rendered from the record (`text`), and are only for display. `compat` alone reads them,
-//! for daemons and files of earlier releases.
+//! [`Row`] is part of the public API, so [`ChildState`] contains it. The sentences of the row are
+//! rendered from the record (`text`), and are only for display.
 //!
 //! `runtime/status/annotations.rs` derives the cause from the engine's facts, and
 //! `record/analysis/condition/roots.rs` follows causes to their root.
@@ -11,11 +10,13 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 mod cause;
-pub(crate) mod compat;
+pub(crate) mod cause_text;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
 pub(crate) mod last_rows;
 mod proof;
+#[cfg(test)]
+pub(crate) mod samples;
 mod text;
 
 use std::ops::{Deref, DerefMut};

@@ -90,7 +90,6 @@ impl Job {
             self.saved.skip = None;
         }
         self.saved.is_overrunning = false;
-        self.saved.result = Some(result.to_string());
         self.saved.last_run = Some(result);
         self.saved.is_superseded = false;
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::schedule::ledger::JobLedger;
 use crate::plan::schedule::stable_hash;
 use crate::record::events::other_histories;
-use crate::record::state::{LastRun, compat};
+use crate::record::state::{LastRun, cause_text};
 use crate::runtime::durable::{Content, Data, Durable, read_json};
 use crate::util::input::{READ_TIMEOUT, hang};
 
@@ -31,7 +31,8 @@ pub(super) struct SavedJob {
     pub(super) is_superseded: bool,
     /// When a run last succeeded, in milliseconds since 1970.
     pub(super) last_success: Option<u64>,
-    /// `last_run` as text, which is all that earlier releases read and write.
+    /// `last_run` as releases before 0.4 stored it. [`JobFiles`] converts it on reading.
+    #[serde(skip_serializing)]
     pub(super) result: Option<String>,
     /// The latest miss since the last run, as `status` shows it.
     pub(super) miss: Option<String>,
@@ -62,7 +63,6 @@ impl SavedJob {
     pub(super) fn supersede_result(&mut self) {
         if self.last_run != Some(LastRun::Succeeded) {
             self.last_run = None;
-            self.result = None;
         }
         self.failed_for = None;
         self.miss = None;
@@ -124,8 +124,8 @@ impl JobFiles {
 
         // Of two copies with the same progress, the later one in this order has the latest result.
         let mut job = copies.into_iter().chain(in_run).max_by_key(|job| job.ledger.settled)?;
-        if job.last_run.is_none() {
-            job.last_run = job.result.as_deref().and_then(compat::last_run);
+        if let Some(text) = job.result.take() {
+            job.last_run = job.last_run.or_else(|| cause_text::last_run(&text));
         }
         Some(job)
     }

@@ -10,9 +10,9 @@
 //! same command line. Otherwise it reads the files on disk with that run's environment and host
 //! name, and restarts the services whose configuration differs.
 
-mod compat;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod migration;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,7 +25,6 @@ use super::environment::{RunEnvironment, Unrecovered};
 use crate::import::supervisord::direct::Programs;
 use crate::os::{Found, clock, environment_of};
 use crate::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
-use crate::runtime::changes::machine::Undo;
 use crate::runtime::changes::store::{self, Snapshot};
 use crate::runtime::plans::set;
 use crate::safe_path;
@@ -61,14 +60,6 @@ pub(crate) struct StartCommand {
     /// The `trees` directory, if the files are all those in it.
     pub directory: Option<PathBuf>,
     pub vars: Vec<(String, String)>,
-}
-
-/// The configuration before the last apply, as releases up to 0.3 have stored it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct UndoState {
-    sources: Vec<Source>,
-    seen: Seen,
-    set: BTreeMap<PathBuf, String>,
 }
 
 /// The latest start of a service, if its named files were not those of the revision in effect.
@@ -122,7 +113,7 @@ pub struct Applied {
     beneath: BTreeMap<PathBuf, String>,
     /// It is left by an earlier release, and becomes part of the revisions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    before: Option<Box<UndoState>>,
+    before: Option<Box<migration::UndoState>>,
     /// The trees that this run was meant to start and could not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) invalid: Vec<InvalidTree>,
@@ -388,39 +379,6 @@ impl Applied {
             }
         }
         self.sources.iter().filter_map(|source| self.snapshot(&source.id)).collect()
-    }
-
-    /// Returns each tree that the last apply of an earlier release has changed, with its files
-    /// before that apply. A tree that it has added has none.
-    pub(in crate::runtime) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
-        let Some(before) = &self.before else { return BTreeMap::new() };
-        let mut trees: BTreeMap<_, _> =
-            self.sources.iter().map(|source| (source.id.clone(), None)).collect_map();
-
-        for source in &before.sources {
-            let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
-            let earlier = Snapshot::new(
-                source.clone(),
-                files_of(source, Options { files, ..self.options() }),
-            );
-            if self.snapshot(&source.id).is_some_and(|now| now.identity() == earlier.identity()) {
-                trees.remove(&source.id);
-            } else {
-                trees.insert(source.id.clone(), Some(earlier));
-            }
-        }
-        trees
-    }
-
-    /// Returns the limits before the last change of an earlier release, if that was a
-    /// `woodward set`.
-    pub(in crate::runtime) fn legacy_undo_of_limits(&self) -> Option<Undo> {
-        let earlier = Applied { seen: self.before.as_ref()?.seen.clone(), ..Applied::default() };
-        self.sources.iter().find_map(|source| {
-            let layer = earlier.override_layer(&source.file);
-            (layer != self.override_layer(&source.file))
-                .then(|| Undo::Limits { tree: source.id.clone(), layer })
-        })
     }
 
     /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime

@@ -19,7 +19,7 @@ use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::Extras;
 use crate::record::events::typed::Marks;
 use crate::record::format::parent;
-use crate::record::state::{Cause, STEADY_AFTER, StoppedFor, compat};
+use crate::record::state::{Cause, STEADY_AFTER, StoppedFor};
 use crate::runtime::Who;
 use crate::runtime::plans::table::RestartBudget;
 use crate::runtime::recovery::state_log::SavedAnnotation;
@@ -828,7 +828,7 @@ impl Annotations {
             Some(SavedAnnotation {
                 stopped_for,
                 path: path.into(),
-                reason: annotation.cause.as_deref().map(Cause::to_string),
+                reason: None,
                 cause: annotation.cause.clone(),
                 failing_since: annotation.outage.as_ref().map(|outage| outage.since.0),
                 failed_runs: annotation.failed_runs.as_deref().copied(),
@@ -849,7 +849,7 @@ impl Annotations {
     pub(in crate::runtime) fn restore(&mut self, annotation: SavedAnnotation) {
         let SavedAnnotation {
             path,
-            reason,
+            reason: _,
             cause,
             failing_since,
             failed_runs,
@@ -863,10 +863,8 @@ impl Annotations {
             self.siblings.add(&path, StoppedFor { failed, since: Time(since) });
         }
 
-        let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
-
         let restored = self.get_or_insert(&path);
-        restored.cause = cause.or_else(|| Some(Box::new(compat::cause(&path, &reason?))));
+        restored.cause = cause;
         let outage = failing_since.map(|since| Outage::new(Time(since)));
         let has_relapsed = failed_runs.is_some_and(|runs| runs.were_useless());
         restored.outage =

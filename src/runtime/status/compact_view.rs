@@ -332,7 +332,7 @@ impl PlainRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::state::{Moment, compat};
+    use crate::record::state::{Moment, samples};
 
     fn plain(path: &str, state: State) -> PlainRow {
         let pid = NonZero::new(7);
@@ -354,13 +354,13 @@ mod tests {
         let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).to_row() };
         let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).to_row() };
         let rows = [
-            CompactRow::Full(Arc::new(compat::read(supervisor))),
+            CompactRow::Full(Arc::new(samples::typed(supervisor))),
             CompactRow::Plain(plain("t/a", State::Up)),
             CompactRow::Plain(PlainRow {
                 exit: Some(Exit::Signal(15)),
                 ..plain("t/b", State::Stopped)
             }),
-            CompactRow::Full(Arc::new(compat::read(by_hand))),
+            CompactRow::Full(Arc::new(samples::typed(by_hand))),
         ];
         view_of(rows.into())
     }
@@ -416,7 +416,7 @@ mod tests {
                 let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
                 let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
                 let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
-                CompactRow::Full(Arc::new(compat::read(Row {
+                CompactRow::Full(Arc::new(samples::typed(Row {
                     kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
                     waits_for: other(waits_for),

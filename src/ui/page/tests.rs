@@ -1,6 +1,6 @@
 use super::*;
 use crate::record::analysis::condition::{Report, RowFault};
-use crate::record::state::compat;
+use crate::record::state::samples;
 use crate::record::view::{Limit, Row};
 
 /// 2026-11-21T03:13:20Z.
@@ -187,7 +187,7 @@ fn conditions(rows: &[Row]) -> Conditions {
 }
 
 fn typed(rows: &[Row]) -> Vec<ChildState> {
-    rows.iter().cloned().map(compat::read).collect()
+    rows.iter().cloned().map(samples::typed).collect()
 }
 
 fn render_coloured() -> String {
@@ -303,7 +303,7 @@ fn the_heading_does_not_count_a_running_service_that_a_problem_lists_as_down() {
 #[test]
 fn each_state_has_a_one_clause_reason() {
     let check =
-        |row: Row, expected: &str| assert_eq!(reason(&compat::read(row), NOW, 3600), expected);
+        |row: Row, expected: &str| assert_eq!(reason(&samples::typed(row), NOW, 3600), expected);
     let with_reason = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
     check(service("t/a", State::Up, 1, 1), "");

@@ -3,8 +3,7 @@
 //!
 //! [`Conditions::compute`] is a pure function of the rows of whole trees and the time. The daemon
 //! applies it when it answers a request, because health results change without a new view being
-//! published. A client applies it to the rows of a daemon that is too old to report conditions, and
-//! to rows that were rebuilt from the history.
+//! published. A client applies it to rows that were rebuilt from the history.
 
 // The small build only serves conditions. It has no command that displays them.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
@@ -27,10 +26,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::events::fact::FactLine;
-use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::EventData;
-use crate::record::state::{Cause, ChildState, Moment, RootCause, compat};
+use crate::record::state::{Cause, ChildState, Moment, RootCause};
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
 pub(crate) use kind::ProblemKind;
@@ -231,19 +227,4 @@ impl Conditions {
     pub(crate) fn get(&self, row: &Row) -> &RowCondition {
         self.0.get(&row.path).unwrap_or(plain_verdict(row.state))
     }
-}
-
-/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped
-/// or finished its work.
-pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
-    let has_failed = end.meaning() == Meaning::TreeEnd { is_failure: true };
-    has_failed.then(|| end.give_up_text().unwrap_or_else(|| end.outcome()))
-}
-
-/// Like [`tree_failure_cause`], with a typed cause.
-pub(crate) fn tree_failure(end: &FactLine) -> Option<Cause> {
-    let recorded =
-        if let EventData::TreeEnded { failure, .. } = end.event() { failure } else { None };
-
-    recorded.or_else(|| Some(compat::gave_up(&end.path, tree_failure_cause(end)?)))
 }

@@ -32,8 +32,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::events::typed::{EventData, Restart, TreeOutcome};
 use crate::record::format::{is_within, leaf, parent};
-use crate::record::state::{self, ChildState, Moment, RootCause, compat};
-use crate::record::view::Row;
+use crate::record::state::{self, ChildState, Moment, RootCause};
 use crate::util::sort::StableSort;
 
 /// The number of output lines that are shown for the child that exited.
@@ -49,8 +48,8 @@ pub struct Known<'a> {
     pub path: &'a str,
     /// The events, oldest first, including those about other children.
     pub facts: &'a [FactLine],
-    /// The rows of the published view, or none if no daemon is running.
-    pub rows: &'a [&'a Row],
+    /// The records of the published view, or none if no daemon is running.
+    pub rows: &'a [ChildState],
     /// Recent output of the children, oldest first. Only the relevant lines are shown.
     pub lines: &'a [Arc<Line>],
     /// The current time, in milliseconds since 1970 (UTC).
@@ -99,19 +98,16 @@ pub struct Step {
 
 /// Explains the last change of a path.
 pub fn explain(known: &Known<'_>) -> Why {
-    let children: Vec<ChildState> =
-        known.rows.iter().map(|&row| compat::read(row.clone())).collect();
-    explain_with(known, &children, |_| known.lines.to_vec())
+    explain_with(known, |_| known.lines.to_vec())
 }
 
-/// Like [`explain`], but with typed records instead of rows. It calls `lines` to fetch the output
-/// of just the child that exited, because the output of all children of a large site can be
-/// gigabytes.
+/// Like [`explain`], but calls `lines` to fetch the output of just the child that exited, because
+/// the output of all children of a large site can be gigabytes.
 pub(in crate::record) fn explain_with(
     known: &Known<'_>,
-    children: &[ChildState],
     lines: impl FnOnce(&str) -> Vec<Arc<Line>>,
 ) -> Why {
+    let children = known.rows;
     let chain = Chain::find(known);
     let now = Moment { wall: known.now, ..Moment::now() };
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), now);

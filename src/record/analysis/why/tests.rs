@@ -1,6 +1,7 @@
 use super::*;
 use crate::record::format::{clock, rfc3339};
-use crate::record::view::{Exhausted, Failure, Health, Held, Kind, Limit, State};
+use crate::record::state::samples;
+use crate::record::view::{Exhausted, Failure, Health, Held, Kind, Limit, Row, State};
 
 /// A timestamp whose time of day is 03:12:40.118.
 const AT: u64 = 20_000 * 86_400_000 + 11_560_118;
@@ -56,7 +57,7 @@ fn line(path: &str, generation: u64, at: u64, text: &str) -> Arc<Line> {
 }
 
 fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now: u64) -> String {
-    let rows: Vec<&Row> = rows.iter().collect();
+    let rows: Vec<ChildState> = rows.iter().cloned().map(samples::typed).collect();
     let why = explain(&Known { path, facts, rows: &rows, lines, now, zone: 0 });
     let text = why.text();
     for line in text.lines() {
@@ -352,7 +353,7 @@ fn only_the_output_of_the_exited_child_is_fetched() {
     let facts = group_restart_events();
     let known = Known { path: "acs", facts: &facts, rows: &[], lines: &[], now: AT, zone: 0 };
     let mut asked = Vec::new();
-    let why = explain_with(&known, &[], |path| {
+    let why = explain_with(&known, |path| {
         asked.push(path.to_owned());
         vec![line(path, 2, AT, "the last")]
     });
@@ -506,7 +507,7 @@ fn an_injected_fault_is_shown_as_the_cause() {
 fn the_now_line_includes_health_check_results() {
     let of = |health: Health| {
         let row = Row { health: Some(health.into()), ..row("t/a", State::Up, AT) };
-        let rows = [&row];
+        let rows = [samples::typed(row)];
         explain(&Known {
             path: "t/a",
             facts: &[],

@@ -32,14 +32,13 @@ pub(crate) struct PendingHooks {
     pub shutdown: Option<Duration>,
 }
 
-/// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan,
-/// except that it needs `PATH` under releases up to 0.7.
+/// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan.
 fn without_inherited<S: serde::Serializer>(
     all: &[(String, String)],
     to: S,
 ) -> Result<S::Ok, S::Error> {
     let own: std::collections::HashSet<_> = crate::os::own_environment().collect();
-    to.collect_seq(all.iter().filter(|variable| variable.0 == "PATH" || !own.contains(*variable)))
+    to.collect_seq(all.iter().filter(|variable| !own.contains(*variable)))
 }
 
 impl PendingHooks {

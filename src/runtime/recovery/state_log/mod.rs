@@ -416,8 +416,9 @@ impl RestoredState {
             self.paths.insert(path.path.clone(), path);
         }
 
-        self.annotations
-            .extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
+        self.annotations.extend(
+            entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved.migrated())),
+        );
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
         if let Some(deferred) = entry.deferred {
             self.deferred = deferred;

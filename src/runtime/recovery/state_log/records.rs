@@ -13,7 +13,7 @@ use woodward_engine::view::Hold;
 use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
 use crate::record::Who;
-use crate::record::state::Cause;
+use crate::record::state::{Cause, cause_text};
 use crate::runtime::probes::busy::drain::SavedDrain;
 use crate::runtime::probes::busy::{SavedOperations, SavedWait};
 
@@ -258,8 +258,8 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// Whether the dependency that it waits for does not explain its exit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::runtime) has_failed_by_itself: bool,
-    /// The cause as text, which is all that earlier releases read and write.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The cause as releases before 0.4 stored it. [`SavedAnnotation::migrated`] converts it.
+    #[serde(default, skip_serializing)]
     pub(in crate::runtime) reason: Option<String>,
     /// The operator who stopped the child, or else the one who held it. Earlier releases know only
     /// this field.
@@ -272,6 +272,18 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) stopped_for: Option<(String, u64)>,
+}
+
+impl SavedAnnotation {
+    /// Converts a cause that was stored as a sentence, and drops one that only a later release
+    /// knows.
+    pub(super) fn migrated(mut self) -> SavedAnnotation {
+        self.cause.take_if(|cause| *cause.innermost() == Cause::Unknown);
+        if let Some(text) = self.reason.take() {
+            self.cause.get_or_insert_with(|| Box::new(cause_text::cause(&self.path, &text)));
+        }
+        self
+    }
 }
 
 /// The stored form of [`adopt::SavedPath`], plus the arguments of an instance.

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
 use crate::plan::ChildPath;
-use crate::record::analysis::condition::{ProblemKind, tree_failure};
+use crate::record::analysis::condition::ProblemKind;
 use crate::record::analysis::problems::OpenProblem;
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{Command, Opened};
@@ -95,7 +95,7 @@ impl Builder {
     /// service has failed before, and a daemon without a valid tree exits before it records a
     /// problem.
     pub(super) fn tree_failed(&mut self, end: &FactLine) {
-        if matches!(tree_failure(end), Some(Cause::InvalidConfiguration { .. })) {
+        if matches!(end.tree_failure(), Some(Cause::InvalidConfiguration { .. })) {
             let problem = Opened::new(&ProblemKind::TreeEnded, &end.path, &end.text, end.at);
             self.open_problem(end, problem);
         } else {

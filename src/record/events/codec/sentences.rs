@@ -5,9 +5,9 @@
 
 use woodward_engine::{Reason, RestartReason};
 
-use super::fact::FactLine;
-use super::typed::{End, EventData, ProgramError, StartFailure};
-use crate::record::state::Cause;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::{End, EventData, ProgramError, StartFailure};
+use crate::record::state::{Cause, cause_text};
 
 /// Fills in what earlier releases recorded only as text. The releases that record a standing have
 /// all the fields.
@@ -74,9 +74,14 @@ pub(super) fn cause(event: &EventData<'_>, line: &FactLine) -> Option<Cause> {
     })
 }
 
+/// Stands in for the field `failure` of a tree's end.
+pub(super) fn tree_failure(end: &FactLine) -> Option<Cause> {
+    Some(cause_text::gave_up(&end.path, end.tree_failure_text()?))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::codec::stated_cause;
+    use super::super::stated_cause;
     use super::*;
     use crate::record::events::meaning::Meaning;
 
