@@ -198,17 +198,6 @@ pub(super) fn with_valid_lease(saved: Saved, found: Option<&lease::Held>) -> Opt
     Some(Saved { deadline, ..saved })
 }
 
-/// Returns a timing that is safe to resume with when the earlier daemon did not record its own.
-/// That daemon may have accepted `wanted` without using it, but its `hold` was at least the time
-/// that is `left` of the lease.
-pub(super) fn cautious_timing(wanted: Timing, left: Duration) -> Timing {
-    if left >= wanted.hold {
-        return wanted;
-    }
-    let hold = left.max(Duration::from_millis(30));
-    Timing { beat: wanted.beat.min(hold / 3), hold, ..wanted }
-}
-
 fn boot() -> String {
     clock::boot().unwrap_or_default()
 }

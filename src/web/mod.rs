@@ -54,8 +54,8 @@ mod streams;
 use crate::control::message::ApiError;
 use crate::util::report::Code;
 
-/// Returns whether the daemon answered but does not support the request, as an earlier release or
-/// the small build may not.
+/// Returns whether the daemon answered but does not support the request, as the small build may
+/// not.
 fn is_unsupported(problem: &ApiError) -> bool {
     let unheard = [Code::NoDaemon, Code::TryAgain, Code::NotPermitted];
     unheard.iter().all(|code| code.number() != problem.code)

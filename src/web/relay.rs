@@ -302,7 +302,7 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
             Ok(steps) => (steps, None),
             Err(problem) => (Vec::new(), Some(strip_source_lines(problem))),
         };
-        // A daemon of an earlier release has no revisions.
+        // The preview is still of use without the revisions.
         let revisions: Vec<Value> =
             client::ask(Method::GET, &endpoint.socket, "/v1/revisions").await.unwrap_or_default();
         all.push(

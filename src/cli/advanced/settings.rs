@@ -118,8 +118,7 @@ fn settings_of_daemon(
             now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
         SettingRow { setting, now }
     };
-    // A daemon of an older release does not mask passwords.
-    let settings = all.into_iter().map(Setting::masked).map(line).collect();
+    let settings = all.into_iter().map(line).collect();
     Ok(DaemonSettings {
         trees: endpoint.daemon.trees.clone(),
         socket: Some(endpoint.socket.clone()),

@@ -84,7 +84,6 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
             return Failure::from(problem);
         }
         Failure::new(Code::Failed, "cannot silence alerts: this daemon does not support silences")
-            .hint("if it is an earlier release, run woodward upgrade")
     })?;
 
     if args.json {

@@ -43,15 +43,6 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
     for endpoint in client.endpoints() {
         match client.call(endpoint, routes::waits()) {
             Ok(found) => waits.extend(found),
-            Err(problem) if problem.code == Code::Usage.number() => {
-                let trees = endpoint.daemon.trees.join(", ");
-                let error =
-                    format!("cannot list the waits of {trees}: its daemon is an earlier release");
-                failure = Some(
-                    Failure::new(Code::Failed, error)
-                        .hint("use woodward status, or run woodward upgrade"),
-                );
-            }
             Err(problem) => failure = Some(problem.into()),
         }
     }

@@ -12,7 +12,6 @@ use tokio::sync::Semaphore;
 
 use super::invocation::Invocation;
 use crate::cli::control::selection::is_pattern;
-use crate::control::compat::Hint;
 use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
 use crate::control::hosts::protocol::{
@@ -465,11 +464,11 @@ pub(super) fn prefixed(host: &str, text: &str) -> String {
 /// Returns the hint of a host's problem in a form that works here.
 pub(super) fn hint_for(host: &str, problem: &ApiError) -> Option<String> {
     let hint = printable(problem.hint.as_ref()?).into_owned();
-    Some(match Hint::read(&hint) {
-        _ if problem.connection.is_some() => hint,
-        Hint::WithHost => hint,
-        Hint::Command { name, arguments }
-            if super::supports(name) && arguments <= 1 + usize::from(name == super::CLUSTER) =>
+    Some(match hint.split(' ').collect::<Vec<_>>()[..] {
+        ref words if problem.connection.is_some() || words.contains(&"-H") => hint.clone(),
+        ["woodward", name, ref arguments @ ..]
+            if super::supports(name)
+                && arguments.len() <= 1 + usize::from(name == super::CLUSTER) =>
         {
             format!("{hint} -H {host}")
         }

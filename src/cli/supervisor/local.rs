@@ -38,7 +38,7 @@ impl Local {
 
         let mut found = Vec::new();
         for endpoint in client.endpoints() {
-            // A daemon of an earlier release does not have this endpoint, and runs no such file.
+            // The server of native units does not have this endpoint, and runs no such file.
             let listings = client.call(endpoint, routes::programs("")).unwrap_or_default();
             found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
         }

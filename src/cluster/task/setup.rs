@@ -19,7 +19,6 @@ use crate::cluster::links::Links;
 use crate::cluster::memory::Memory;
 use crate::cluster::reporter::ProblemReporter;
 use crate::cluster::runner::RunnerContext;
-use crate::cluster::saved::cautious_timing;
 use crate::cluster::shutdown::EndedTermFile;
 use crate::cluster::stops::StopsFile;
 use crate::cluster::store::Store;
@@ -39,12 +38,8 @@ fn resume(
     lease: &Lease,
     now: Time,
 ) -> Cluster {
-    let timing = match recorded {
-        Some(timing) => timing,
-        None if config.lasting => cautious_timing(config.timing, saved.deadline.since(now)),
-        None => config.timing,
-    };
-    lease.resume(recorded.unwrap_or(config.timing).hold);
+    let timing = recorded.unwrap_or(config.timing);
+    lease.resume(timing.hold);
     let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
     cluster.configure(now, config);
     cluster

@@ -16,8 +16,8 @@ use crate::record::analysis::condition::Condition::{
 };
 use crate::record::analysis::condition::RowCondition;
 
-/// The response of `/v1/cluster`. [`ClusterStatus`] is public and cannot gain fields, so the
-/// verdicts are kept beside it.
+/// The response of `/v1/cluster`. It adds the verdicts to the [`ClusterStatus`], which Pacemaker
+/// can supply too.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
@@ -91,17 +91,9 @@ impl ClusterReport {
         self.starts.get(&part.group)
     }
 
-    /// Returns whether the reporting node has a lease that etcd is renewing. Release 0.3 does not
-    /// report that it is cut off, but a group of its own in failsafe mode shows it.
+    /// Returns whether the reporting node has a lease that etcd is renewing.
     pub(crate) fn has_etcd(&self) -> bool {
-        let runs_on_promises = |part: &Part| {
-            part.node.as_ref() == Some(&self.status.node)
-                && matches!(self.failsafe(part), Some(Failsafe::Active))
-        };
-
-        self.status.term.is_some()
-            && !self.is_cut_off
-            && !self.status.groups.iter().any(runs_on_promises)
+        self.status.term.is_some() && !self.is_cut_off
     }
 
     /// Adds the state of failsafe mode.
@@ -215,7 +207,6 @@ impl TryFrom<Value> for ClusterReport {
     fn try_from(whole: Value) -> Result<ClusterReport, serde_json::Error> {
         let mut report = ClusterReport::from(ClusterStatus::deserialize(&whole)?);
         report.is_cut_off = whole["cut_off"] == true;
-        // An older daemon reports no verdicts, and then the computed ones remain.
         for (at, part) in report.status.groups.iter().enumerate() {
             if let Ok(verdict) = RowCondition::deserialize(&whole["groups"][at]) {
                 report.verdicts.insert(part.group.clone(), verdict);

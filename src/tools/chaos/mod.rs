@@ -264,8 +264,8 @@ impl ChaosRun<'_> {
         self.rows.iter().find(|row| row.path == path)
     }
 
-    /// Asks the daemon what a crash of the fault's service would do. An earlier daemon only knows
-    /// what a restart does.
+    /// Asks the daemon what a crash of the fault's service would do. If the daemon cannot play the
+    /// crash to its end, the effect of a restart stands in for it.
     fn forecast(&self, planned: &PlannedFault) -> Option<CrashImpact> {
         if planned.kind == Kind::Daemon {
             return None;

@@ -188,7 +188,7 @@ impl<'p> DaemonPoller<'p> {
 
 async fn query_daemon(socket: PathBuf) -> PollResult {
     let rows = routes::status("").call(&socket).await?;
-    // An older daemon has no usage endpoint.
+    // The small build has no usage endpoint.
     let usage = routes::usage().call(&socket).await.unwrap_or_default();
     let sampled = clock::now().0 * 1000;
 

@@ -37,7 +37,7 @@ const HOLD_TIMES = [["", "until released"], ["15m", "15 minutes"], ["1h", "1 hou
  */
 export async function impactOf(path) {
   return get("/v1/impact", { path }).catch(async () => {
-    // A daemon of an earlier release reports only the siblings.
+    // The daemon of the small build reports only the siblings.
     const { goes_along: siblings = [], stays_up = [] } = await get(`/v1/show/${encodeURI(path)}`);
     return { stop: { stops: runningBelow([path]), stays_up }, restart: { siblings, restarts: runningBelow([path, ...siblings]), stops: [] } };
   });

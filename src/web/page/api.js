@@ -74,9 +74,6 @@ export class ApiError extends Error {
   }
 }
 
-/** How a daemon of release 0.1 refuses an endpoint or a parameter that was added later. */
-const TOO_OLD = /^cannot answer.*: (wrong method|no such address|unknown `\w+=` in the query)$/;
-
 /**
  * Converts an exception into a problem that can be displayed.
  *
@@ -85,8 +82,7 @@ const TOO_OLD = /^cannot answer.*: (wrong method|no such address|unknown `\w+=` 
  */
 export function toProblem(error) {
   if (!(error instanceof ApiError)) return { error: `cannot reach the console: ${error instanceof Error ? error.message : String(error)}` };
-  if (!TOO_OLD.test(error.problem.error)) return error.problem;
-  return { error: "cannot complete the request: the running daemon is older than this console", hint: "run `woodward upgrade`; services keep running" };
+  return error.problem;
 }
 
 /** @type {Session | null} */

@@ -135,7 +135,7 @@ async function confirmChange(name, title, target, onDone) {
   async function run(values, onStep) {
     const expect = shown.forecasts[0]?.digest;
     const hint = "Review the new preview above before you confirm again.";
-    // A daemon of an earlier release has no digests, so the previews are compared here.
+    // A preview that has failed has no digest, so the previews are compared here.
     if (!expect && (await refresh())) return { error: "cannot apply: the preview is out of date", hint };
 
     const problem = await command(name, { ...query(), ...values, expect }, onStep);

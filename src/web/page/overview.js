@@ -416,7 +416,7 @@ export function overviewView(signal, parameters) {
 
   async function loadStrips() {
     if (signal.aborted) return;
-    // The column stays empty for a daemon of an earlier release, which has no strips.
+    // The column stays empty for the daemon of the small build, which has no strips.
     const all = /** @type {Strip[]} */ (await get("/v1/strips").catch(() => []));
     strips = new Map(all.map((strip) => [strip.path, strip]));
     render();

@@ -518,11 +518,6 @@ const scenarios = {
     await page.getByRole("link", { name: /Changes/ }).click();
     await page.getByText("1 service will stay up, 1 service will stay down").waitFor();
     await page.locator(".forecast").getByText("changes at its next start").waitFor();
-
-    // This is the response of release 0.1.
-    await page.route("**/v1/incidents*", (route) => route.fulfill({ status: 400, json: { error: "cannot answer GET /v1/incidents: wrong method" } }));
-    await page.getByRole("link", { name: "Incidents", exact: true }).click();
-    await page.getByText("the running daemon is older than this console").waitFor();
   },
 
   /** Waits for the banner about an unreachable daemon, prints `away`, and waits until the daemon is back. */

@@ -98,7 +98,6 @@ pub(super) fn follow_handover<T>(
 /// Reports how the wait of a handover differs from the `known` one.
 fn follow_wait(connection: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
     let Backend::Woodward { client, endpoint } = &connection.backend else { return };
-    // An older daemon has no such list.
     let Ok(waits) = client.call(endpoint, routes::waits()) else { return };
     let own = waits
         .into_iter()

@@ -29,7 +29,6 @@ use crate::control::client::routes::{self, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::status::ClusterStatus;
-use crate::control::compat;
 use crate::control::message::ApiError;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
@@ -64,7 +63,6 @@ enum ClusterCommand {
     Stop(start_stop::StopArgs),
     Start(start_stop::StartArgs),
     Confirm(act::ConfirmArgs),
-    #[command(alias = "forget")]
     Remove(admin::RemoveArgs),
     Fence(admin::FenceArgs),
     Audit(audit::Args),
@@ -180,7 +178,7 @@ impl Connection {
         match &self.backend {
             Backend::Woodward { client, endpoint } => client
                 .call(endpoint, routes::cluster_command(command, words))
-                .map_err(explain_refusal),
+                .map_err(Failure::from),
             Backend::Pacemaker { timeout } => {
                 let get = |name: &str| {
                     words.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
@@ -238,45 +236,9 @@ impl Connection {
     }
 }
 
-/// Converts a daemon's refusal into a failure. A daemon that is older than this program may not
-/// know the command, and then the hint is to upgrade.
-fn explain_refusal(problem: ApiError) -> Failure {
-    let is_new = compat::lacks_cluster_command(&problem);
-    let failure = Failure::from(problem);
-    if !is_new {
-        return failure;
-    }
-    let message =
-        "cannot run this command: the running daemon is older than this program".to_owned();
-    Failure { message, ..failure }.hint("run `woodward upgrade`")
-}
-
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
     text.map(|text| text + "\n")
         .map_err(|error| crate::control::target::invalid_response(&error).into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_old_daemon_that_rejects_a_command_gets_an_upgrade_hint() {
-        let cases = [
-            ("cannot remove: no such verb of a cluster", true),
-            ("cannot remove: unknown cluster command", true),
-            ("cannot answer: unknown `lasts=` in the query", true),
-            ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
-        ];
-        for (error, is_old) in cases {
-            let failure = explain_refusal(ApiError::with_code(Code::Usage, error));
-            assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
-            assert_eq!(
-                (failure.hint.as_deref() == Some("run `woodward upgrade`"), failure.code),
-                (is_old, Code::Usage)
-            );
-        }
-    }
 }
