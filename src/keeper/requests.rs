@@ -136,12 +136,6 @@ impl Keeper {
                 return Err(());
             }
         }
-        self.daemon.spares_leftovers |= records.spares_leftovers;
-        self.daemon.has_taken_over |= records.has_taken_over;
-        self.daemon.is_finishing |= records.is_finishing;
-        if let Some(milliseconds) = records.deadline {
-            self.set_daemon_deadline(milliseconds, now);
-        }
 
         if lost || descriptors.len() == 0 { Ok(()) } else { Err(()) }
     }
@@ -232,6 +226,10 @@ impl Keeper {
                     }
                 }
             }
+            Order::Deadline { milliseconds } => self.set_daemon_deadline(milliseconds, now),
+            Order::SpareLeftovers => self.daemon.spares_leftovers = true,
+            Order::TakenOver => self.daemon.has_taken_over = true,
+            Order::Finishing => self.daemon.is_finishing = true,
             Order::Notify { text } => self.forward_notification(text, now),
             Order::Begin { term, hold } => self.begin_term(term, hold)?,
             Order::Bind { group, term, cgroup, messages } => {

@@ -265,6 +265,7 @@ mod tests {
             lines: vec![line(1, "reading /alma/ACS"), line(2, "\x1b[2Jcleared?")],
             goes_along: Vec::new(),
             stays_up: Vec::new(),
+            optional_after: None,
         }
     }
 

@@ -11,7 +11,7 @@ use super::selection::{Selection, is_pattern};
 use super::sequence::in_optional_order;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{ApiError, Step, WithCutWork};
+use crate::control::message::{ApiError, Step};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::ChildPath;
@@ -138,8 +138,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if let Some(problem) = refusal(&client, endpoint, request, &path) {
             let failure = Failure::from(problem.clone());
             if args.json {
-                let outcome =
-                    Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
+                let outcome = Step::outcome(path, Some(problem));
                 report::print(&format!("{}\n", serde_json::json!(outcome)));
             }
             failure.report();
@@ -181,8 +180,8 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
 
         if args.json {
-            let step = &Step::Plan { path, goes_along, stays_up };
-            let mut plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
+            let cut = work.cut_if_any();
+            let mut plan = serde_json::json!(Step::Plan { path, goes_along, stays_up, cut });
             if !dropped.is_empty() {
                 plan["stops"] = serde_json::json!(dropped);
             }
@@ -395,12 +394,7 @@ fn report_left_running(paths: &[String], json: bool) {
 
     if json {
         for path in paths {
-            let outcome = Step::Outcome {
-                path: path.clone(),
-                row: None,
-                problem: Some(problem(path)),
-                lines: Vec::new(),
-            };
+            let outcome = Step::outcome(path.clone(), Some(problem(path)));
             report::print(&format!("{}\n", serde_json::json!(outcome)));
         }
         return;

@@ -58,7 +58,7 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
     // service.
     let knows_it = |endpoint: &&Endpoint| {
         endpoint.daemon.trees.iter().any(|tree| is_within(asked, tree))
-            || client.may_have_problems(endpoint)
+            || endpoint.daemon.has_problems == Some(true)
                 && client.problems(endpoint).is_some_and(|list| list.mentions(asked))
     };
     let (endpoint, path) = match client.endpoints().iter().find(knows_it) {
@@ -134,7 +134,7 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
 
 /// Returns the nodes of the failover group that `path` is in, unless the command was run with `-H`.
 fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> {
-    if client.is_standalone(endpoint)
+    if endpoint.daemon.in_cluster == Some(false)
         || std::env::var_os(crate::control::client::REQUESTER_VARIABLE).is_some()
     {
         return None;

@@ -243,9 +243,9 @@ fn show_all(
 
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(changed_code(client, endpoint, ""));
-            pages.extend(daemon_notes(client, endpoint));
+            pages.extend(daemon_notes(endpoint));
             pages.extend(runbooks(&report));
-            pages.extend(storage_warnings(client, endpoint, &list));
+            pages.extend(storage_warnings(endpoint, &list));
             lists.push(list);
         }
     }
@@ -376,8 +376,8 @@ fn details(
     let sections = waits_around(client, endpoint, report)
         .into_iter()
         .chain(changed_code(client, endpoint, path))
-        .chain(daemon_notes(client, endpoint))
-        .chain(storage_warnings(client, endpoint, &list))
+        .chain(daemon_notes(endpoint))
+        .chain(storage_warnings(endpoint, &list))
         .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
@@ -392,9 +392,9 @@ fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<Strin
         .filter(|text| !text.is_empty())
 }
 
-fn daemon_notes(client: &Client, endpoint: &Endpoint) -> Option<String> {
+fn daemon_notes(endpoint: &Endpoint) -> Option<String> {
     let text: String =
-        client.notes(endpoint).iter().map(|note| format!("note: {}\n", printable(note))).collect();
+        endpoint.daemon.notes.iter().map(|note| format!("note: {}\n", printable(note))).collect();
     Some(text).filter(|text| !text.is_empty())
 }
 
@@ -436,9 +436,8 @@ fn runbooks(report: &Report) -> Option<String> {
 
 /// Returns a line for everything that a daemon cannot read, keep or deliver, unless it is on the
 /// `list`. The lines are not wrapped, because they may contain a command.
-fn storage_warnings(client: &Client, endpoint: &Endpoint, list: &ProblemList) -> Option<String> {
-    let warnings = client.storage_warnings(endpoint);
-    let unlisted = warnings.iter().filter(|text| !list.explains(text));
+fn storage_warnings(endpoint: &Endpoint, list: &ProblemList) -> Option<String> {
+    let unlisted = endpoint.daemon.warnings.iter().filter(|text| !list.explains(text));
     let text: String = unlisted.map(|text| format!("warning: {}\n", printable(text))).collect();
 
     Some(text).filter(|text| !text.is_empty())

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
-
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
-use crate::control::message::{ApiError, Step, WithWaits};
+use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
@@ -72,7 +70,7 @@ pub(in crate::cli) fn send_and_follow(
                 tells_bridge = false;
                 report::print_stderr(FILES_READ);
             }
-            let text = follower.step(step, json);
+            let text = follower.step(step);
             report::print(&if output.json { format!("{json}\n") } else { text });
         });
         follower.print_summaries(client);
@@ -145,8 +143,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Takes note of a step, which the daemon has sent as `json`, and returns its text.
-    fn step(&mut self, step: Step, json: &str) -> String {
+    /// Takes note of a step, and returns its text.
+    fn step(&mut self, step: Step) -> String {
         self.wait.note(&step);
         self.has_outcome |= matches!(step, Step::Outcome { .. });
         self.has_invalid_tree |=
@@ -157,10 +155,7 @@ impl<'a> Follower<'a> {
             self.revisions.insert(ChildPath::new(&fact.path).tree().to_owned(), number);
         }
         match step {
-            Step::Forecast(forecast) => {
-                let line = serde_json::from_str::<WithWaits<IgnoredAny>>(json);
-                self.forecast(forecast, &line.map(|it| it.waits).unwrap_or_default())
-            }
+            Step::Forecast(forecast) => self.forecast(forecast),
             Step::Fact(fact)
                 if fact.marks().apply_first && fact.has_kind(EventKind::StartedByApply) =>
             {
@@ -215,7 +210,7 @@ impl<'a> Follower<'a> {
             .unwrap_or_default()
     }
 
-    fn forecast(&mut self, forecast: Forecast, waits: &[Waits]) -> String {
+    fn forecast(&mut self, forecast: Forecast) -> String {
         let mut text = self.end_first_run();
         if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree)
             && !self.is_rolling_back
@@ -233,7 +228,7 @@ impl<'a> Follower<'a> {
             if self.output.several_trees {
                 text.push_str(&format!("{}:\n", forecast.tree));
             }
-            text.push_str(&format_forecast(&forecast, waits));
+            text.push_str(&format_forecast(&forecast));
         }
 
         self.forecasts.push(forecast);
@@ -437,13 +432,14 @@ fn follow_again(
                 .clone()
                 .err()
                 .map(|it| ApiError { hint: it.hint, ..ApiError::with_code(it.code, it.message) });
-            let mut line = serde_json::json!(Step::Outcome {
+            let line = serde_json::json!(Step::Outcome {
                 path: tree.clone(),
                 row: None,
                 problem,
-                lines: Vec::new()
+                lines: Vec::new(),
+                cut: None,
+                revision: Some(number.into()),
             });
-            line["revision"] = number.into();
             report::print(&format!("{line}\n"));
         } else if outcome.is_ok() {
             report::print(&final_summary(client, endpoint, tree, tree, None, true, None));
@@ -542,8 +538,8 @@ fn changed_keys(path: &PathForecast) -> Option<String> {
 
 /// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of
 /// services, and lists the paths that are affected. An empty group is left out.
-fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
-    let waits: BTreeMap<&str, &Waits> = waits.iter().map(|it| (&*it.path, it)).collect();
+fn format_forecast(forecast: &Forecast) -> String {
+    let waits: BTreeMap<&str, &Waits> = forecast.waits.iter().map(|it| (&*it.path, it)).collect();
     let mut out = String::new();
     for what in What::ALL {
         let mut lines = String::new();
@@ -675,7 +671,7 @@ mod tests {
             path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
             path("acs/new", What::Start, None, &[]),
         ];
-        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None }, &[]);
+        let shown = format_forecast(&Forecast::new("acs".to_owned(), paths));
         let expected = "stay 2
   acs  intensity (acs.toml:12)
   acs/held  command (acs.toml:12) at the next start: not restarted now

@@ -2,7 +2,7 @@
 
 use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::{ApiError, Step, WithCutWork};
+use crate::control::message::{ApiError, Step};
 use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
@@ -94,10 +94,15 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
                     hint: failure.hint.clone(),
                     ..ApiError::with_code(failure.code, failure.message.clone())
                 });
-                let step =
-                    Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
                 let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
-                let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
+                let line = Step::Outcome {
+                    path: tree.clone(),
+                    row: None,
+                    problem,
+                    lines: Vec::new(),
+                    cut: (!args.no_wait).then(|| cut.collect()),
+                    revision: None,
+                };
                 report::print(&format!("{}\n", serde_json::json!(line)));
             }
         }

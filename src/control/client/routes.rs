@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::request::{self, encode};
-use crate::control::message::{ApiError, Daemon, Shown, ShownWithOrder, Up};
+use crate::control::message::{ApiError, Daemon, Shown, Up};
 use crate::record::Line;
 use crate::record::analysis::condition::Report;
 use crate::record::analysis::problems::ProblemList;
@@ -160,10 +160,6 @@ pub(crate) fn rows(top: &str) -> Route<Vec<Row>> {
 }
 
 pub(crate) fn show(path: &str) -> Route<Shown> {
-    get(&format!("/v1/show/{}", encode(path)))
-}
-
-pub(crate) fn show_with_order(path: &str) -> Route<ShownWithOrder> {
     get(&format!("/v1/show/{}", encode(path)))
 }
 

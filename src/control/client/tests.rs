@@ -17,7 +17,6 @@ fn an_unknown_path_reports_the_unresponsive_daemon() {
         runtime,
         endpoints: Vec::new(),
         silent: Some(silent.clone()),
-        details: BTreeMap::new(),
         connections: Connections::default(),
     };
     assert_eq!(client.locate("acs").unwrap_err(), silent);
@@ -50,7 +49,6 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         runtime,
         endpoints: vec![Endpoint { socket, daemon }],
         silent,
-        details: BTreeMap::new(),
         connections: Connections::default(),
     };
 

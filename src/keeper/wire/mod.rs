@@ -18,14 +18,6 @@
 
 /// The protocol version, which is the first byte of every message.
 pub const VERSION: u8 = 1;
-/// The kind of the record that [`Message::deadline`] writes.
-const DEADLINE: u8 = 25;
-/// The kind of the record that [`Message::spare_leftovers`] writes.
-const SPARE_LEFTOVERS: u8 = 26;
-/// The kind of the record that [`Message::taken_over`] writes.
-const TAKEN_OVER: u8 = 27;
-/// The kind of the record that [`Message::finishing`] writes.
-const FINISHING: u8 = 28;
 /// The maximum size of a message in bytes.
 pub const MESSAGE: usize = 64 << 10;
 /// The maximum number of descriptors in one message.
@@ -237,6 +229,19 @@ pub enum Order<'a> {
         /// The number of seconds without a feed after which the device resets the machine.
         timeout: u32,
     },
+    /// Announces when the daemon next has to act. The keeper pings the daemon after that time,
+    /// unless another deadline has replaced it.
+    Deadline {
+        /// The time until then in milliseconds, or 0 if the daemon has nothing scheduled.
+        milliseconds: u64,
+    },
+    /// Tells the keeper not to signal the processes that remain when it exits.
+    SpareLeftovers,
+    /// Reports that the daemon has finished its start. A host program must not send it, because
+    /// its keeper may be of an earlier release.
+    TakenOver,
+    /// Reports that all trees have ended. A host program must not send it either.
+    Finishing,
     /// Makes the keeper exit once the daemon has exited.
     Exit {
         /// The keeper's exit code.

@@ -2,21 +2,13 @@
 
 use super::lease::{self, Standing};
 use super::{
-    DEADLINE, EXTRAS, FINISHING, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS,
-    SPARE_LEFTOVERS, State, Status, TAKEN_OVER, Targets, VERSION,
+    EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets,
+    VERSION,
 };
 
 /// A reader for the records of one message.
 pub struct Records<'a> {
     rest: &'a [u8],
-    /// The latest record of [`super::Message::deadline`] that [`Records::order`] has passed.
-    pub(crate) deadline: Option<u64>,
-    /// Whether it has passed a record of [`super::Message::spare_leftovers`].
-    pub(crate) spares_leftovers: bool,
-    /// Whether it has passed a record of [`super::Message::taken_over`].
-    pub(crate) has_taken_over: bool,
-    /// Whether it has passed a record of [`super::Message::finishing`].
-    pub(crate) is_finishing: bool,
 }
 
 struct Record<'a> {
@@ -31,13 +23,7 @@ impl<'a> Records<'a> {
     /// Checks the message header and returns a reader for the records.
     pub fn of(message: &'a [u8]) -> Result<Records<'a>, Malformed> {
         match message {
-            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records {
-                rest,
-                deadline: None,
-                spares_leftovers: false,
-                has_taken_over: false,
-                is_finishing: false,
-            }),
+            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records { rest }),
             _ => Err(Malformed),
         }
     }
@@ -45,16 +31,7 @@ impl<'a> Records<'a> {
     /// Returns the next request and the number of descriptors that belong to it, or `None` at the
     /// end of the message.
     pub fn order(&mut self) -> Result<Option<(Order<'a>, usize)>, Malformed> {
-        let r = loop {
-            match self.next_record()? {
-                Some(r) if r.kind == DEADLINE => self.deadline = Some(r.generation),
-                Some(r) if r.kind == SPARE_LEFTOVERS => self.spares_leftovers = true,
-                Some(r) if r.kind == TAKEN_OVER => self.has_taken_over = true,
-                Some(r) if r.kind == FINISHING => self.is_finishing = true,
-                Some(r) => break r,
-                None => return Ok(None),
-            }
-        };
+        let Some(r) = self.next_record()? else { return Ok(None) };
 
         let order = match r.kind {
             1 => {
@@ -153,6 +130,10 @@ impl<'a> Records<'a> {
                 Order::Follow { slot: check_bound(r.slot, SLOTS)?, generation: r.generation, pid }
             }
             23 => Order::Undefine { slot: check_bound(r.slot, SLOTS)? },
+            25 => Order::Deadline { milliseconds: r.generation },
+            26 => Order::SpareLeftovers,
+            27 => Order::TakenOver,
+            28 => Order::Finishing,
             _ => return Err(Malformed),
         };
 

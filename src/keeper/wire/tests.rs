@@ -39,6 +39,10 @@ fn requests_survive_encoding_and_decoding() {
         Order::Put { name: b"stream 127.0.0.1:80" },
         Order::Drop { name: b"stream 127.0.0.1:80" },
         Order::Replace,
+        Order::Deadline { milliseconds: 1500 },
+        Order::SpareLeftovers,
+        Order::TakenOver,
+        Order::Finishing,
         Order::Exit { code: 75 },
     ];
 

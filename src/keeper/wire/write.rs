@@ -63,32 +63,6 @@ impl Message {
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
-    /// Appends the time until the daemon next has to act, or `None` if it has nothing scheduled.
-    /// The keeper pings the daemon after that time, unless another deadline has replaced it. It
-    /// is not an [`Order`], because that enum is released.
-    pub fn deadline(&mut self, within: Option<std::time::Duration>) {
-        let milliseconds =
-            within.map_or(0, |within| within.as_millis().clamp(1, u64::MAX.into()) as u64);
-        self.push_record(super::DEADLINE, 0, 0, milliseconds, &[]);
-    }
-
-    /// Appends the request not to signal the processes that remain when the keeper exits. It is not
-    /// an [`Order`] either.
-    pub fn spare_leftovers(&mut self) {
-        self.push_record(super::SPARE_LEFTOVERS, 0, 0, 0, &[]);
-    }
-
-    /// Appends the notice that the daemon has finished its start. A host program must not send it,
-    /// because its keeper may be of an earlier release.
-    pub fn taken_over(&mut self) {
-        self.push_record(super::TAKEN_OVER, 0, 0, 0, &[]);
-    }
-
-    /// Appends the notice that all trees have ended. A host program must not send it either.
-    pub fn finishing(&mut self) {
-        self.push_record(super::FINISHING, 0, 0, 0, &[]);
-    }
-
     /// Appends a request. The caller must attach its descriptors and keep the message within
     /// [`MESSAGE`] bytes.
     pub fn order(&mut self, order: &Order) {
@@ -133,6 +107,10 @@ impl Message {
                 self.push_record(22, 0, *slot, *generation, &[&pid.to_ne_bytes()]);
             }
             Order::Undefine { slot } => self.push_record(23, 0, *slot, 0, &[]),
+            Order::Deadline { milliseconds } => self.push_record(25, 0, 0, *milliseconds, &[]),
+            Order::SpareLeftovers => self.push_record(26, 0, 0, 0, &[]),
+            Order::TakenOver => self.push_record(27, 0, 0, 0, &[]),
+            Order::Finishing => self.push_record(28, 0, 0, 0, &[]),
             Order::Ack { slot, generation } => self.push_record(4, 0, *slot, *generation, &[]),
             Order::Forget { slot } => self.push_record(5, 0, *slot, 0, &[]),
             Order::Cgroup => self.push_record(6, 1, 0, 0, &[]),

@@ -863,34 +863,24 @@ impl Client {
 
     /// See [`crate::os::Os::announce_deadline`].
     pub fn announce_deadline(&self, within: Option<std::time::Duration>) {
-        let table = &mut *self.lock();
-        self.send_batch(table);
-        table.message.deadline(within);
-        self.send_batch(table);
+        let milliseconds =
+            within.map_or(0, |within| within.as_millis().clamp(1, u64::MAX.into()) as u64);
+        self.send_request(&mut self.lock(), &Order::Deadline { milliseconds }, Vec::new());
     }
 
     /// See [`crate::os::Os::spare_leftovers_at_exit`].
     pub fn spare_leftovers_at_exit(&self) {
-        let table = &mut *self.lock();
-        self.send_batch(table);
-        table.message.spare_leftovers();
-        self.send_batch(table);
+        self.send_request(&mut self.lock(), &Order::SpareLeftovers, Vec::new());
     }
 
     /// See [`crate::os::Os::report_takeover`].
     pub(crate) fn report_takeover(&self) {
-        let table = &mut *self.lock();
-        self.send_batch(table);
-        table.message.taken_over();
-        self.send_batch(table);
+        self.send_request(&mut self.lock(), &Order::TakenOver, Vec::new());
     }
 
     /// See [`crate::os::Os::report_finishing`].
     pub(crate) fn report_finishing(&self) {
-        let table = &mut *self.lock();
-        self.send_batch(table);
-        table.message.finishing();
-        self.send_batch(table);
+        self.send_request(&mut self.lock(), &Order::Finishing, Vec::new());
     }
 
     /// See [`crate::os::Os::notify`].

@@ -93,9 +93,20 @@ pub struct Forecast {
     /// have the same one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
+    /// In a dry run, the paths whose work the apply would cut short, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut: Option<Vec<String>>,
+    /// In a dry run, what the services would wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waits: Vec<Waits>,
 }
 
 impl Forecast {
+    /// Returns a forecast without the details of a dry run.
+    pub(crate) fn new(tree: String, paths: Vec<PathForecast>) -> Forecast {
+        Forecast { tree, paths, digest: None, cut: None, waits: Vec::new() }
+    }
+
     /// Returns a summary such as `stay 11, restart 2, start 1`. It counts services, not
     /// supervisors.
     pub fn count(&self) -> String {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::ApplyWaits;
 
 /// The waits of one service, or of a supervisor that restarts as a whole.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Waits {
     pub path: String,
     /// The starts that it waits for while it keeps running.
@@ -16,7 +16,7 @@ pub(crate) struct Waits {
     for_stops: Awaited,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Awaited {
     paths: Vec<String>,
     has_more: bool,

@@ -39,8 +39,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn resumed(tree: String, number: u64) -> Watch {
-        let reload =
-            Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: None };
+        let reload = Reload { forecast: Forecast::new(tree, Vec::new()), done: None };
         Watch {
             subject: Subject::Revision(number),
             reload,

@@ -507,7 +507,7 @@ impl Dispatcher {
             }
         });
 
-        Forecast { tree: id.to_owned(), paths: paths.collect(), digest: None }
+        Forecast::new(id.to_owned(), paths.collect())
     }
 }
 

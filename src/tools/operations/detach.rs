@@ -265,7 +265,7 @@ fn print_notices(events: &[FactLine]) {
 /// see its log.
 fn print_storage_warnings(target: &Target) {
     let Ok(client) = target.client() else { return };
-    for text in client.endpoints().iter().flat_map(|endpoint| client.storage_warnings(endpoint)) {
+    for text in client.endpoints().iter().flat_map(|endpoint| &endpoint.daemon.warnings) {
         report::print_stderr(format_args!("warning: {}", printable(&text)));
     }
 }

@@ -12,9 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::installed::UnitTexts;
 use crate::tree;
-use crate::units::manifest::{
-    self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What,
-};
+use crate::units::manifest::{self, File, Found, HandsOff, KeptOptions, Manifest, Step, What};
 use crate::units::private_environment;
 use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -29,7 +27,6 @@ pub const LOST_MANIFEST_HINT: &str =
 pub struct UnitDir {
     dir: PathBuf,
     manifest: Manifest,
-    options: BTreeMap<String, KeptOptions>,
     /// The options to record once the files have been replaced.
     next_options: Option<KeptOptions>,
     /// The lock on the directory, or `None` if it was opened read-only.
@@ -39,8 +36,8 @@ pub struct UnitDir {
 impl UnitDir {
     /// Opens the directory for reading only. It need not exist.
     pub fn open_read_only(dir: &Path) -> Result<UnitDir, Failure> {
-        let Stored { manifest, options } = read_manifest(dir)?;
-        Ok(UnitDir { dir: dir.to_path_buf(), manifest, options, next_options: None, lock: None })
+        let manifest = read_manifest(dir)?;
+        Ok(UnitDir { dir: dir.to_path_buf(), manifest, next_options: None, lock: None })
     }
 
     /// Creates the directory if necessary and locks it for changes.
@@ -64,7 +61,7 @@ impl UnitDir {
 
     /// Returns the options that a tree was installed with, if they were recorded.
     pub(crate) fn options(&self, tree: &str) -> Option<&KeptOptions> {
-        self.options.get(tree)
+        self.manifest.options.get(tree)
     }
 
     /// Sets the options that [`UnitDir::apply_steps`] records for its tree.
@@ -137,7 +134,7 @@ impl UnitDir {
     pub fn apply_steps(
         &mut self,
         tree: &str,
-        after: Manifest,
+        mut after: Manifest,
         files: &[File],
         steps: &[Step],
         stop: impl FnOnce() -> Result<(), Failure>,
@@ -189,22 +186,20 @@ impl UnitDir {
         }
 
         if let Some(options) = self.next_options.take() {
-            self.options.insert(tree.to_owned(), options);
+            after.options.insert(tree.to_owned(), options);
         }
         self.save_manifest(after)
     }
 
     /// Writes the manifest if it has changed, or removes it if it lists no trees.
-    pub fn save_manifest(&mut self, manifest: Manifest) -> Result<(), Failure> {
+    pub fn save_manifest(&mut self, mut manifest: Manifest) -> Result<(), Failure> {
         let path = self.dir.join(manifest::FILE);
-        self.options.retain(|tree, _| manifest.trees.contains_key(tree));
-        let stored = Stored { manifest: manifest.clone(), options: self.options.clone() };
-        let text = serde_json::to_string_pretty(&stored)
+        manifest.options.retain(|tree, _| manifest.trees.contains_key(tree));
+        let text = serde_json::to_string_pretty(&manifest)
             .map_err(|error| file_error("write", &path, &error.into()))?
             + "\n";
 
-        let is_secret = manifest.is_secret() || self.options.values().any(KeptOptions::is_secret);
-        let mode = if is_secret { 0o600 } else { 0o644 };
+        let mode = if manifest.is_secret() { 0o600 } else { 0o644 };
         let shall = if manifest.trees.is_empty() {
             Found::Nothing
         } else {
@@ -280,10 +275,10 @@ fn acquire_lock(lock: fs::File, dir: &Path) -> io::Result<fs::File> {
     Ok(lock)
 }
 
-fn read_manifest(dir: &Path) -> Result<Stored, Failure> {
+fn read_manifest(dir: &Path) -> Result<Manifest, Failure> {
     let path = dir.join(manifest::FILE);
     match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Stored::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Manifest::default()),
         Err(error) => Err(file_error("read", &path, &error)),
         Ok(text) => serde_json::from_str(&text).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display())).hint(

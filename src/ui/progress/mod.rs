@@ -99,7 +99,7 @@ impl ProgressPrinter {
     /// Returns the text to print for `step`.
     pub(crate) fn step(&mut self, step: &Step, now: u64) -> String {
         match step {
-            Step::Plan { path, goes_along, stays_up } => {
+            Step::Plan { path, goes_along, stays_up, .. } => {
                 let names = |paths: &[String]| {
                     paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ")
                 };
@@ -136,7 +136,7 @@ impl ProgressPrinter {
                 format!("warning: {}\n", printable(&fact.text))
             }
             Step::Fact(fact) => self.format_event(fact),
-            Step::Outcome { path, row, problem, lines } => {
+            Step::Outcome { path, row, problem, lines, .. } => {
                 let is_up = problem.is_none()
                     && row.as_ref().is_some_and(|row| matches!(row.state, State::Up | State::Done));
                 let own_start = match self.children.get_mut(path) {

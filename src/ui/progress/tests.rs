@@ -59,6 +59,8 @@ fn outcome(row: Row, problem: Option<ApiError>, lines: &[&str]) -> Step {
         lines: lines.iter().map(line).collect(),
         row: Some(Box::new(row)),
         problem,
+        cut: None,
+        revision: None,
     }
 }
 
@@ -102,8 +104,12 @@ fn a_restart_has_one_line_for_each_service() {
     let path = "acs/logging/channel";
     let logger = "acs/logging/logger";
     let asked = |step: Step| with(step, "asked", json!(true));
-    let plan =
-        Step::Plan { path: path.into(), goes_along: vec![logger.into()], stays_up: Vec::new() };
+    let plan = Step::Plan {
+        path: path.into(),
+        goes_along: vec![logger.into()],
+        stays_up: Vec::new(),
+        cut: None,
+    };
 
     let (text, end) = print_steps(
         "restart",
@@ -138,7 +144,7 @@ fn a_stop_lists_the_dependents_that_keep_running() {
         "stop",
         "acs/naming",
         &[
-            Step::Plan { path: "acs/naming".into(), goes_along: Vec::new(), stays_up },
+            Step::Plan { path: "acs/naming".into(), goes_along: Vec::new(), stays_up, cut: None },
             fact(0, "acs/naming", "asked", "asked to stop: SIGTERM, 10s"),
             with(
                 with(fact(20, "acs/naming", "ended", "ended: exit 0"), "exit_code", json!(0)),

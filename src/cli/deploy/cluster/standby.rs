@@ -20,7 +20,7 @@ fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<ClusterStatus>
 }
 
 pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<ClusterReport> {
-    if client.is_standalone(endpoint) {
+    if endpoint.daemon.in_cluster == Some(false) {
         return None;
     }
     client.call(endpoint, routes::cluster()).ok()

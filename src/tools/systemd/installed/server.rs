@@ -219,7 +219,7 @@ impl Trees {
     }
 
     fn about(&self) -> Value {
-        let mut about = json!(Daemon {
+        json!(Daemon {
             woodward: env!("CARGO_PKG_VERSION").to_owned(),
             commit: None,
             pid: std::process::id(),
@@ -227,11 +227,12 @@ impl Trees {
             started: String::new(),
             trees: self.roots(),
             dropped: 0,
-        });
-
-        // A client would otherwise derive the problems itself, with commands that need a daemon.
-        about["has_problems"] = Value::Bool(true);
-        about
+            warnings: Vec::new(),
+            notes: Vec::new(),
+            in_cluster: None,
+            // A client would otherwise derive the problems itself, with commands that need a daemon.
+            has_problems: Some(true),
+        })
     }
 
     fn answer(&self, address: &str, asked: &str) -> Result<Value, ApiError> {
