@@ -50,7 +50,7 @@ pub(crate) fn find(
             }
             Some(_) if worker.has_default_directory && has_other_user => {
                 let text = "a service whose `user` cannot enter the directory of the tree file runs in / instead";
-                add(WORKING_DIRECTORY, Weight::Notable, &worker.path, text);
+                add(Deviation::WorkingDirectory, Weight::Notable, &worker.path, text);
             }
             _ => {}
         }

@@ -1,7 +1,5 @@
 //! Tests of the client against sockets that respond, hang or disconnect.
 
-use std::collections::BTreeMap;
-
 use tokio::net::UnixStream;
 
 use super::request::{RequestError, TIMEOUT};

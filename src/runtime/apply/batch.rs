@@ -182,8 +182,7 @@ impl Batch {
                 }
                 Err(why) => {
                     files.pop();
-                    let event =
-                        notice("", format!("{id} still cannot start: {}", Refused::from(why)));
+                    let event = notice("", format!("{id} still cannot start: {}", why.failure));
                     self.announcements.push(event.with_part(Notice {
                         invalid_tree: Some(id.as_str()),
                         ..Notice::default()

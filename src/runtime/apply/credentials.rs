@@ -66,7 +66,7 @@ impl Applier<'_> {
                         format!("cannot apply {}: {why}; nothing was changed", installed.path);
                     let failure = Failure::new(Code::Config, message)
                         .hint("restore that file, or remove it from `credentials`");
-                    Refusal::invalid(failure).of_tree(&plan.tree.id)
+                    Refusal::from(failure).of_tree(&plan.tree.id)
                 };
                 if installed.are_outdated().await.map_err(refuse)? {
                     proposal.outdated_credentials.push((installed.path, installed.generation));

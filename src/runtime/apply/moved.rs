@@ -31,7 +31,7 @@ impl Batch {
             {
                 let remedy = "shut it down, move its data, and run the new file";
                 tree::moved::check(&running.file, &source.file, options, remedy)
-                    .map_err(|failure| Refusal::invalid(failure).of_tree(&source.id))?;
+                    .map_err(|failure| Refusal::from(failure).of_tree(&source.id))?;
             }
         }
         Ok(())

@@ -369,7 +369,7 @@ pub(super) fn read_proposals(
         return Ok(proposals);
     }
     let hint = (!hints.is_empty()).then(|| hints.join("\nhint: "));
-    Err(Refusal::invalid(Failure { code: Code::Config, message: broken.join("\n"), hint }))
+    Err(Refusal::from(Failure { code: Code::Config, message: broken.join("\n"), hint }))
 }
 
 /// Why a tree file cannot be applied.

@@ -86,7 +86,7 @@ impl Applier<'_> {
             if let Some((path, error)) = affected.find_map(|it| errors.get_key_value(&it.path)) {
                 let error = hide(&proposal.plan.secrets, error);
                 let message = format!("cannot apply {path}: {error}; nothing was changed");
-                return Err(Refusal::invalid(Failure::new(Code::Config, message)));
+                return Err(Refusal::from(Failure::new(Code::Config, message)));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What the running services would wait for in an apply. A dry run reports this beside the released
+//! What the running services would wait for in an apply. A dry run reports this in its
 //! [`Forecast`](super::Forecast), and it is no part of the digest.
 
 use serde::{Deserialize, Serialize};

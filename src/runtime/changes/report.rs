@@ -21,20 +21,11 @@ pub(crate) struct Outcome {
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub failure: Failure,
-    /// The same in the form of the released API, if it has one.
-    refused: Option<Box<Refused>>,
     /// The tree that was to be changed, if its files have been read.
     pub(in crate::runtime) tree: Option<Box<str>>,
 }
 
 impl Refusal {
-    /// Returns the refusal of an invalid configuration. The released form has no field for the
-    /// hint.
-    pub(in crate::runtime) fn invalid(failure: Failure) -> Refusal {
-        let refused = Some(Box::new(Refused::Broken(failure.to_string())));
-        Refusal { refused, failure, tree: None }
-    }
-
     /// Has the refusal recorded as a revision of `tree`, so that a rollback after it does not undo
     /// the previous deploy.
     pub(in crate::runtime) fn of_tree(self, tree: &str) -> Refusal {
@@ -44,13 +35,7 @@ impl Refusal {
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Refusal {
-        Refusal { failure, refused: None, tree: None }
-    }
-}
-
-impl From<Refusal> for Refused {
-    fn from(refusal: Refusal) -> Refused {
-        refusal.refused.map_or(Refused::Broken(refusal.failure.message), |refused| *refused)
+        Refusal { failure, tree: None }
     }
 }
 
@@ -77,7 +62,7 @@ impl From<Refused> for Refusal {
             Refused::NotSet { path, .. } => Failure::usage(error).hint(format!("woodward status {path}")),
             Refused::NotKept(_) => Failure::new(Code::Failed, format!("{error}; nothing was changed")),
         };
-        Refusal { failure, refused: Some(Box::new(refused)), tree: None }
+        failure.into()
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;
-use crate::runtime::changes::{Following, Terms};
+use crate::runtime::changes::{Following, Refusal, Terms};
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::recovery::applied::Source;
 use crate::runtime::{Handle, Who};
@@ -207,11 +207,12 @@ impl Handle {
         file: Option<&Path>,
         names: &[String],
         terms: Terms,
-    ) -> Result<Following, Refused> {
+    ) -> Result<Following, Refusal> {
         let dry = terms.dry;
         let who = terms.who.clone();
-        let cannot =
-            |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
+        let cannot = |why: String| {
+            Refusal::from(Refused::Broken(format!("cannot unset {}: {why}", names.join(", "))))
+        };
         let _turn = self.saved.turn.lock().await;
 
         let mut sources = Vec::new();

@@ -4,7 +4,6 @@
 //! During an update the manifest lists both the old and the new files, so that all of them can be
 //! found after a power failure.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;

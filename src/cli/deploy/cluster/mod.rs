@@ -29,7 +29,6 @@ use crate::control::client::routes::{self, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::status::ClusterStatus;
-use crate::control::message::ApiError;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
