@@ -90,7 +90,7 @@
 //! |---|---|---|
 //! | Restart type | permanent (always restarted) | [`Child::restart`] |
 //! | Delay before a restart | none | [`Child::backoff`] |
-//! | Shutdown timeout | 5 s; unlimited for a supervisor | [`Child::shutdown`] |
+//! | Shutdown timeout | 90 s for a service, 5 s for a task, unlimited for a supervisor | [`Child::shutdown`] |
 //! | Strategy | one for one | [`Child::strategy`] |
 //! | Restart limit | 1 restart in 5 s, for all children together | [`Child::intensity`], [`Child::limit`] |
 //! | A child's first start fails | its supervisor fails to start | [`Child::initial_start`] |

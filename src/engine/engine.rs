@@ -168,6 +168,7 @@ impl Engine {
             }
             Input::ExpectTrials(trials) => self.expected_trials = trials,
             Input::UseTrials { tree, enabled } => self.enable_trials(&tree, enabled),
+            Input::LimitStop { tree, end } => self.limit_stop(&tree, end),
             Input::UseJointStops(enabled) => self.uses_joint_stops = enabled,
             Input::SetSavedStops(paths) => self.replace_saved_stops(paths),
         }

@@ -3,6 +3,7 @@
 //! * Each process type has one process, unless the formation specifies another number.
 //! * The ports of successive types are 100 apart.
 //! * Commands use shell syntax.
+//! * A process has five seconds to stop.
 //!
 //! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts
 //! it. Only a crash loop stops the others.
@@ -54,6 +55,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     root.set("order", string("dependencies"));
     root.set("intensity", "5");
     root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
+    root.set("defaults.shutdown", string("5s"));
     root.set("defaults.stop", "{ kill = \"group\" }");
 
     let formation = parse_formation(&foreman.formation, &types).unwrap_or_else(|why| {

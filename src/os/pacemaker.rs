@@ -7,10 +7,15 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use woodward_engine::Time;
+
 use crate::util::atomic_file;
 
 /// The file in a history directory that says that Pacemaker started the last run.
 const MARKER: &str = "pacemaker";
+/// The file in a run state directory with the time by which the resource agent needs all services
+/// stopped. It is a file because a replacement daemon must know the deadline too.
+const STOP_DEADLINE: &str = "stop-deadline";
 
 /// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible
 /// to every user.
@@ -56,6 +61,24 @@ pub(crate) fn mark_run(history: &Path) {
 /// Returns whether Pacemaker started the last run in this history directory.
 pub(crate) fn has_started_last_run(history: &Path) -> bool {
     history.join(MARKER).is_file()
+}
+
+/// Sets or removes the deadline for the shutdown of the daemon with this run state directory.
+#[cfg(feature = "full")]
+pub(crate) fn set_stop_deadline(run: &Path, end: Option<Time>) -> std::io::Result<()> {
+    let file = run.join(STOP_DEADLINE);
+    match end {
+        Some(end) => std::fs::write(file, end.0.to_string()),
+        None => atomic_file::remove_unsynced(&file),
+    }
+}
+
+/// Returns the deadline that the resource agent has set for this daemon's shutdown.
+pub(crate) fn stop_deadline(run: &Path) -> Option<Time> {
+    if !is_under_agent() {
+        return None;
+    }
+    std::fs::read_to_string(run.join(STOP_DEADLINE)).ok()?.parse().ok().map(Time)
 }
 
 #[cfg(test)]

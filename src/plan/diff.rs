@@ -207,7 +207,9 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let mut keys = ChangeList::default();
     keys.compare_service_key(*restart != new.restart, "restart");
     keys.compare_service_key(*significant != new.significant, "significant");
-    keys.compare_service_key(*shutdown != new.shutdown, "shutdown");
+    let is_shutdown_same =
+        *shutdown == new.shutdown && old.counted_shutdown() == new.counted_shutdown();
+    keys.compare_service_key(!is_shutdown_same, "shutdown");
     keys.compare_service_key(*after != new.after, "after");
     keys.compare_service_key(old.optional_after() != new.optional_after(), "optional_after");
     keys.compare_service_key(old.restart_with() != new.restart_with(), "restart_with");
@@ -420,6 +422,7 @@ impl ChangeList {
             shutdown_if_sick,
             manual,
             key: _,
+            shutdown_origin: _,
             init,
             failed_run,
             oneshot: _,

@@ -373,6 +373,37 @@ fn the_resource_agent_passes_ocf_tester() {
 }
 
 #[test]
+fn the_agent_kills_a_service_in_time_to_stop_the_others_before_its_own_timeout() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let tree = r#"id = "t"
+        defaults.ready.log = "up"
+        [[child]]
+        id = "db"
+        command = ["sh", "-c", "trap 'echo saved >${dir}/log; exit' TERM; echo up; while :; do sleep 0.1; done"]
+        [[child]]
+        id = "deaf"
+        command = ["sh", "-c", "trap '' TERM; echo up; exec sleep 1000"]
+        "#;
+    fs::write(directory.path().join("t.toml"), tree).expect("written");
+    let act = |action: &str| {
+        let mut command = agent(directory.path(), action);
+        command.env_remove("OCF_RESKEY_crm_feature_set");
+        if action == "stop" {
+            command.env("OCF_RESKEY_CRM_meta_timeout", "22000");
+        }
+        command.output().expect("it starts")
+    };
+    assert!(act("start").status.success());
+
+    let stop = act("stop");
+
+    assert!(stop.status.success(), "{}", text(&stop));
+    assert!(text(&stop).contains("t/deaf  killed"), "{}", text(&stop));
+    assert_eq!(fs::read_to_string(directory.path().join("log")).expect("db has saved"), "saved\n");
+    assert_eq!(act("monitor").status.code(), Some(7));
+}
+
+#[test]
 fn the_agent_distinguishes_giving_up_from_not_running() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);

@@ -189,6 +189,7 @@ backoff = false
 id      = "bomb"
 user    = "nobody"
 limits  = {{ nproc = 200 }}
+shutdown = "5s"
 command = ["sh", "-c", "while [ ! -e /run/mischief/{group}.bomb ]; do sleep 0.2; done; exec {bomb}"]
 "#,
         nodes = nodes.join(", "),

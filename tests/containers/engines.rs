@@ -121,6 +121,7 @@ id = "t"
 [[child]]
 id        = "s"
 command   = ["sleep", "1000"]
+shutdown  = "5s"
 ready     = { exec = ["sh", "-c", ":"] }
 container = { engine = "ENGINE", image = "localhost/small", name = "taken", network = "none" }
 "#,
@@ -183,6 +184,7 @@ id    = "t"
 order = "dependencies"
 [defaults]
 restart   = "temporary"
+shutdown  = "5s"
 container = { engine = "ENGINE", image = "localhost/small", network = "none" }
 [[child]]
 id      = "plain"

@@ -49,7 +49,7 @@ async fn the_front_page_reports_a_driver_that_fails_or_hangs() {
     for (driver, is_stopped, error) in [
         (": >started; exec /bin/sleep 1000", true, None),
         (
-            "trap '' TERM; : >started; exec /bin/sleep 1000",
+            "trap 'exit 3' TERM; : >started; while :; do /bin/sleep 0.05; done",
             true,
             Some("telescope/driver did not stop cleanly"),
         ),

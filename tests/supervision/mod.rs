@@ -56,6 +56,7 @@ mod scheduling;
 mod services;
 mod slow_stops;
 mod sockets;
+mod stop_timeout;
 mod stopping;
 mod subtree;
 mod waits;

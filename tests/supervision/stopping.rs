@@ -99,7 +99,7 @@ fn check_reports_a_stop_wait_that_cannot_take_effect() {
     let bed = Bed::new();
     for (keys, message) in [
         ("stop.wait = '1s'", "`stop.wait` requires `stop.command`"),
-        ("stop = { command = 'true', wait = '1m' }", "after 5s, before `stop.wait` is over"),
+        ("stop = { command = 'true', wait = '2m' }", "after 1m30s, before `stop.wait` is over"),
     ] {
         let file = bed.write("checked.toml", &service("sleep 1", keys));
         let output = bed.client(&["check", &file.to_string_lossy()]);

@@ -7,7 +7,6 @@ use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
 use crate::record::format::is_within;
-use crate::record::work::CutWork;
 use crate::runtime::systemd::own_unit::Unit;
 use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
@@ -62,14 +61,6 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         }
         client => client?,
     };
-    let request = Request {
-        message: args.message.as_deref(),
-        no_wait: args.no_wait,
-        when_idle: args.when_idle,
-        json: args.json,
-        requires_cleanup: true,
-        cut: CutWork::default(),
-    };
     let mut outcome = Ok(());
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
     for endpoint in &selected {
@@ -86,6 +77,14 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     }
 
     for endpoint in selected {
+        let request = Request {
+            message: args.message.as_deref(),
+            no_wait: args.no_wait,
+            when_idle: args.when_idle,
+            json: args.json,
+            requires_cleanup: true,
+            ..Request::default()
+        };
         // A failure in one daemon must not keep the others from shutting down.
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
         if args.json {

@@ -9,7 +9,7 @@ mod task;
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
-use woodward_engine::spec::{self, Backoff, Exhausted, Restart, Shutdown};
+use woodward_engine::spec::{self, Backoff, Exhausted, Restart, Shutdown, ShutdownOrigin};
 
 use super::check::{Checks, Condition, box_check};
 use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
@@ -35,6 +35,7 @@ pub struct Child<K> {
     restart: Restart,
     significant: bool,
     shutdown: Shutdown,
+    shutdown_origin: ShutdownOrigin,
     after: Vec<String>,
     optional_after: Vec<String>,
     backoff: Option<Backoff>,
@@ -130,6 +131,7 @@ impl<K> Child<K> {
             restart: Restart::Permanent,
             significant: false,
             shutdown,
+            shutdown_origin: ShutdownOrigin::Configured,
             after: Vec::new(),
             optional_after: Vec::new(),
             backoff: None,
@@ -187,8 +189,11 @@ impl<K> Child<K> {
         self
     }
 
-    /// Sets how long the child may take to stop before it is killed. The default is 5 s, or
-    /// [`Shutdown::Infinity`] for a supervisor.
+    /// Sets how long the child may take to stop before it is killed. The default is 90 s for a
+    /// service, 5 s for a task and [`Shutdown::Infinity`] for a supervisor.
+    ///
+    /// A service without this setting gets 5 s when it is unhealthy. Under a supervisor that has a
+    /// timeout, it counts as 5 s, and also gets any spare time.
     ///
     /// # Examples
     /// ```
@@ -197,10 +202,11 @@ impl<K> Child<K> {
     ///
     /// // The mount needs time to park.
     /// let mount = Service::new("mount", ["sleep", "1000"])
-    ///     .shutdown(Shutdown::Time(Duration::from_secs(90)));
+    ///     .shutdown(Shutdown::Time(Duration::from_secs(300)));
     /// ```
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
+        self.shutdown_origin = ShutdownOrigin::Configured;
         self
     }
 
@@ -285,7 +291,10 @@ impl<K> Child<K> {
         self
     }
 
-    fn spec(&self, kind: spec::Kind) -> spec::Child {
+    fn spec(&self, mut kind: spec::Kind) -> spec::Child {
+        if let spec::Kind::Worker(worker) = &mut kind {
+            worker.shutdown_origin = self.shutdown_origin;
+        }
         let mut child = spec::Child {
             id: self.id.as_str().into(),
             restart: self.restart,

@@ -48,8 +48,12 @@ impl Child<Process> {
             ends: spec::Ends { stop_signal: plan.stop.signal, ..spec::Ends::default() },
             ..spec::Worker::default()
         };
-        let shutdown = Shutdown::Time(Duration::from_secs(5));
-        Child::with_kind(id, Process(Work { plan, worker, ..Work::default() }), shutdown)
+        let shutdown = Shutdown::Time(spec::DEFAULT_SHUTDOWN);
+        let process = Process(Work { plan, worker, ..Work::default() });
+        Child {
+            shutdown_origin: spec::ShutdownOrigin::Default,
+            ..Child::with_kind(id, process, shutdown)
+        }
     }
 
     /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can

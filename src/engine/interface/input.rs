@@ -118,6 +118,14 @@ pub enum Input {
     /// replaces a declared one then stops at its position instead, under every strategy. By
     /// default neither applies.
     UseJointStops(bool),
+    /// *Beyond OTP.* Gives the next or current stop of a tree a deadline, like a `shutdown` on its
+    /// root.
+    LimitStop {
+        /// The id of the tree.
+        tree: Box<str>,
+        /// When everything that is left is killed.
+        end: Time,
+    },
     /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running
     /// tree's children.
     SetSavedStops(BTreeSet<String>),

@@ -240,6 +240,14 @@ pub struct Child {
 }
 
 impl Child {
+    /// Returns the stop timeout with which the child counts toward a deadline.
+    pub fn counted_shutdown(&self) -> Shutdown {
+        match &self.kind {
+            Kind::Worker(worker) => worker.counted_shutdown(self.shutdown),
+            Kind::Supervisor(_) => self.shutdown,
+        }
+    }
+
     /// Returns whether the child is a worker with [`Worker::job`].
     pub fn is_job(&self) -> bool {
         matches!(&self.kind, Kind::Worker(worker) if worker.job)
@@ -319,7 +327,9 @@ pub struct Worker {
     pub essential: bool,
     /// The longest time that a one-shot may run. Exceeding it is a failed start.
     pub runtime_max: Option<Duration>,
-    /// How the worker is stopped after a failed health check. `None` means the usual `shutdown`.
+    /// Whether [`Child::shutdown`] was configured, or is a default that yields to other needs.
+    pub shutdown_origin: ShutdownOrigin,
+    /// How the worker is stopped after a failed health check. See [`Worker::unhealthy_shutdown`].
     pub shutdown_if_sick: Option<Shutdown>,
     /// The worker does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
@@ -352,6 +362,22 @@ impl Worker {
     /// type would repeat it.
     pub fn runs_once(&self) -> bool {
         self.failed_run != FailedRun::Retry
+    }
+
+    /// Returns the stop timeout with which a worker that has this `shutdown` counts toward a
+    /// deadline.
+    pub fn counted_shutdown(&self, shutdown: Shutdown) -> Shutdown {
+        match self.shutdown_origin {
+            ShutdownOrigin::Configured => shutdown,
+            ShutdownOrigin::Default | ShutdownOrigin::DefaultInInit => {
+                Shutdown::Time(SHORT_SHUTDOWN)
+            }
+        }
+    }
+
+    /// Returns how a worker that has this `shutdown` is stopped after a failed health check.
+    pub fn unhealthy_shutdown(&self, shutdown: Shutdown) -> Shutdown {
+        self.shutdown_if_sick.unwrap_or(self.counted_shutdown(shutdown))
     }
 
     /// Returns the settings of an *external* worker, which stands for a service that runs
@@ -507,6 +533,38 @@ pub enum Shutdown {
     Time(Duration),
     /// Asked to stop, and waited for without a time limit.
     Infinity,
+}
+
+impl Shutdown {
+    /// Returns the time after which the child is killed, or `None` if there is no limit.
+    #[doc(hidden)]
+    pub fn limit(self) -> Option<Duration> {
+        match self {
+            Shutdown::BrutalKill => Some(Duration::ZERO),
+            Shutdown::Time(time) => Some(time),
+            Shutdown::Infinity => None,
+        }
+    }
+}
+
+/// The stop timeout of a service that sets none. It is long enough for a store to save its data.
+pub const DEFAULT_SHUTDOWN: Duration = Duration::from_secs(90);
+
+/// OTP's default stop timeout. It replaces [`DEFAULT_SHUTDOWN`] where a long wait does harm.
+pub const SHORT_SHUTDOWN: Duration = Duration::from_secs(5);
+
+/// *Beyond OTP*: where the stop timeout of a worker comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum ShutdownOrigin {
+    /// The timeout applies as it is.
+    #[default]
+    Configured,
+    /// The timeout is [`SHORT_SHUTDOWN`] for an unhealthy worker, and counts as that toward the
+    /// deadline of a supervisor.
+    Default,
+    /// Like `Default`. The timeout is also [`SHORT_SHUTDOWN`] while the whole tree stops and another
+    /// worker awaits its turn.
+    DefaultInInit,
 }
 
 /// *Beyond OTP*: the delay between restarts.

@@ -11,3 +11,4 @@ pub(super) mod progress;
 pub(super) mod queued;
 mod steps;
 pub(super) mod stop;
+mod stop_time;

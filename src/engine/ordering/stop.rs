@@ -1,20 +1,14 @@
-//! Stops children: a graceful stop first, and a kill when the timeout expires.
-//!
-//! A supervisor's `shutdown` is the deadline for its whole subtree. Each child gets
-//! `shutdown × min(1, remaining / L)`, where L is the sum of the shutdown times along the longest
-//! chain from that child through those that stop after it. `infinity` counts as the whole deadline.
-//! One hanging child therefore leaves time for the children that stop later. At the deadline,
-//! everything that is left is killed at once.
+//! Stops children: a graceful stop first, and a kill when the timeout expires. At a supervisor's
+//! deadline, everything that is left below it is killed at once. [`super::stop_time`] decides the
+//! timeouts.
 
 use crate::interface::effect::{Effect, TreeEnd};
 use crate::interface::fact::What;
 use crate::interface::spec::Shutdown;
-use crate::interface::time::Time;
-use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges, Stop};
-use crate::records::node::{FOREST_NODE, NodeIndex, StopDeadline, WaitKind};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
+use crate::records::node::{FOREST_NODE, StopDeadline, WaitKind};
 use crate::records::timers::Alarm;
 use crate::{Engine, Reason, Reply};
-use std::collections::HashMap;
 use std::time::Duration;
 
 /// The interval at which a kill is repeated while a process does not exit.
@@ -151,19 +145,6 @@ impl Engine {
         })
     }
 
-    /// Returns how long the cleanup after the exit of a stopping generation may take under the
-    /// deadlines of the supervisors above it, or `None` if they have none.
-    pub fn cleanup_limit(&self, generation: crate::Gen) -> Option<Duration> {
-        let child_index = *self.generations.get(&generation)?;
-        let has_share = self.node_of(child_index).deadline.is_some()
-            && self.child[child_index].shutdown() != Shutdown::BrutalKill;
-        let share = if has_share { self.stop_timeout(child_index) } else { None };
-
-        let upwards = std::iter::successors(Some(child_index), |&below| self.node_of(below).child);
-        let deadlines = upwards.filter_map(|below| self.node_of(below).deadline.as_ref());
-        deadlines.map(|deadline| deadline.end.since(self.now)).chain(share).min()
-    }
-
     /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it
     /// counts as stuck.
     pub(crate) fn move_stop_timer(
@@ -179,133 +160,6 @@ impl Engine {
             && alarm == expected
         {
             self.set_timer(child_index, to, alarm);
-        }
-    }
-
-    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it
-    /// has expired.
-    pub(crate) fn renew_stop_deadlines(&mut self, generation: crate::Gen, from: Time) {
-        let Some(mut child_index) = self.generations.get(&generation).copied() else { return };
-        let now = self.now;
-
-        while let Some(supervisor) = self.node_of(child_index).child {
-            let node_index = self.child[child_index].node;
-            if let Some(deadline) =
-                self.nodes[node_index].deadline.as_mut().filter(|it| it.end > now)
-            {
-                let end = from + deadline.whole;
-                deadline.end = end;
-                self.set_timer(supervisor, end, Alarm::SubtreeTimeout(supervisor));
-            }
-            child_index = supervisor;
-        }
-    }
-
-    /// Returns how long `child_index` may take to stop, given its share of the supervisor's
-    /// deadline. `None` means no limit.
-    fn stop_timeout(&self, child_index: ChildIndex) -> Option<Duration> {
-        let own = match self.child[child_index].shutdown() {
-            Shutdown::BrutalKill => return Some(Duration::ZERO),
-            Shutdown::Time(time) => Some(time),
-            Shutdown::Infinity => None,
-        };
-        let node = self.node_of(child_index);
-        let Some(deadline) = &node.deadline else { return own };
-        if !node.is_ending() {
-            return own;
-        }
-        let own = own.unwrap_or(deadline.whole);
-        let remaining = Duration::from_millis(deadline.end.0.saturating_sub(self.now.0));
-        let chain = if node.sup.is_pool() { own } else { deadline.chain_time(child_index) };
-        let chain = if self.stops_jointly(child_index) { chain + own } else { chain };
-        if chain <= remaining || chain.is_zero() {
-            return Some(own.min(remaining));
-        }
-        Some(own.mul_f64(remaining.as_secs_f64() / chain.as_secs_f64()))
-    }
-
-    /// Returns the time that `child_index` contributes to a chain of stops under its supervisor's
-    /// deadline.
-    pub(crate) fn shutdown_time_in_chain(&self, child_index: ChildIndex) -> Duration {
-        match (self.child[child_index].shutdown(), &self.node_of(child_index).deadline) {
-            (Shutdown::BrutalKill, _) | (_, None) => Duration::ZERO,
-            // These times overlap, so they do not add up.
-            _ if self.stops_jointly(child_index) => Duration::ZERO,
-            (Shutdown::Time(time), _) => time,
-            (Shutdown::Infinity, Some(deadline)) => deadline.whole,
-        }
-    }
-
-    /// Sets the deadline of a supervisor that begins to stop, and computes how it is divided among
-    /// the children.
-    pub(crate) fn distribute_stop_deadline(&mut self, node_index: NodeIndex) {
-        if self.nodes[node_index].deadline.is_none()
-            && let Some(child_index) = self.nodes[node_index].child
-            && let Some(time) = self.subtree_timeout(child_index)
-        {
-            self.nodes[node_index].deadline = Some(StopDeadline::new(self.now, time));
-            self.set_timer(child_index, self.now + time, Alarm::SubtreeTimeout(child_index));
-        }
-        if self.nodes[node_index].deadline.is_none() {
-            return;
-        }
-        let live: Vec<ChildIndex> = self
-            .children(node_index)
-            .filter(|&child_index| self.child[child_index].state.is_live())
-            .collect();
-        let mut chains = HashMap::new();
-        if self.nodes[node_index].by_dependencies() {
-            for &child_index in &live {
-                self.compute_chain_times(child_index, &mut chains);
-            }
-        }
-        let left = live.iter().map(|&child_index| self.shutdown_time_in_chain(child_index)).sum();
-        if let Some(deadline) = &mut self.nodes[node_index].deadline {
-            deadline.left = left;
-            deadline.chains = chains;
-        }
-    }
-
-    /// Restores the saved deadline of a supervisor that was stopping.
-    pub(crate) fn restore_deadline(&mut self, node_index: NodeIndex, end: Time) {
-        let whole =
-            self.nodes[node_index].child.and_then(|child_index| self.subtree_timeout(child_index));
-        let whole = whole.unwrap_or_else(|| end.since(self.now));
-        self.nodes[node_index].deadline =
-            Some(StopDeadline { end, ..StopDeadline::new(self.now, whole) });
-    }
-
-    fn subtree_timeout(&self, child_index: ChildIndex) -> Option<Duration> {
-        match self.child[child_index].shutdown() {
-            Shutdown::Time(time) => Some(time),
-            Shutdown::BrutalKill | Shutdown::Infinity => None,
-        }
-    }
-
-    /// Computes the longest chain of shutdown times from `child_index` through its dependencies,
-    /// which stop later. Uses an explicit stack because the graph may be deep.
-    fn compute_chain_times(
-        &self,
-        child_index: ChildIndex,
-        chains: &mut HashMap<ChildIndex, Duration>,
-    ) {
-        let mut stack = vec![child_index];
-        while let Some(&other) = stack.last() {
-            let after =
-                self.child[other].edges.as_deref().map(Edges::stop_later).unwrap_or_default();
-            let open = stack.len();
-            stack.extend(after.iter().filter(|dependency| !chains.contains_key(dependency)));
-            if stack.len() == open {
-                let below =
-                    after.iter().map(|dependency| chains[dependency]).max().unwrap_or_default();
-                let own = if self.child[other].state.is_live() {
-                    self.shutdown_time_in_chain(other)
-                } else {
-                    Duration::ZERO
-                };
-                chains.insert(other, own + below);
-                stack.pop();
-            }
         }
     }
 
@@ -413,15 +267,5 @@ impl Engine {
         self.set_tree_end(child_index, how);
         self.child[child_index].desired = DesiredState::Down;
         self.bring_down(child_index);
-    }
-}
-
-impl StopDeadline {
-    fn new(now: Time, whole: Duration) -> StopDeadline {
-        StopDeadline { end: now + whole, whole, left: Duration::ZERO, chains: HashMap::new() }
-    }
-
-    fn chain_time(&self, child_index: ChildIndex) -> Duration {
-        self.chains.get(&child_index).copied().unwrap_or(self.left)
     }
 }

@@ -30,7 +30,7 @@ use crate::exits::waits::Attempt;
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Exit, Gen, Key, PathId};
 use crate::interface::fact::{Fact, Incident, What};
-use crate::interface::spec::{Ends, Restart, Shutdown, Worker};
+use crate::interface::spec::{Ends, Restart, Shutdown, ShutdownOrigin, Worker};
 use crate::interface::time::Time;
 use crate::ordering::optional::Turn;
 use crate::{Effect, Engine, Reason, Reply};
@@ -242,6 +242,8 @@ pub(crate) struct Extensions {
     pub excused_exit: Option<Gen>,
     /// The external generation for which the embedder has sent [`crate::Input::StopFollowers`].
     pub given_up: Gen,
+    /// For the root of a tree, the time of [`crate::Input::LimitStop`].
+    pub stop_by: Option<Time>,
     /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of
     /// the essential child that caused it, if any.
     pub gave_up: Option<Option<Exit>>,
@@ -264,7 +266,7 @@ impl SpecSummary {
     fn new(item: &ChildSpec) -> SpecSummary {
         let plain = |worker: &Worker| {
             let ends = Ends { stop_signal: worker.ends.stop_signal, ..Ends::default() };
-            *worker == Worker { ends, ..Worker::default() }
+            *worker == Worker { ends, shutdown_origin: worker.shutdown_origin, ..Worker::default() }
         };
         SpecSummary {
             restart: item.restart,
@@ -345,14 +347,22 @@ impl Child {
 
     /// Returns the shutdown policy that applies now, which may differ for an unhealthy child.
     pub fn shutdown(&self) -> Shutdown {
-        if let Some(worker) = self.worker()
-            && self.is_sick()
-            && let Some(shutdown) = worker.shutdown_if_sick
-        {
-            shutdown
-        } else {
-            self.item.shutdown
+        match self.worker() {
+            Some(worker) if self.is_sick() => worker.unhealthy_shutdown(self.item.shutdown),
+            _ => self.item.shutdown,
         }
+    }
+
+    /// Like [`Child::shutdown`], but as it counts toward a deadline.
+    pub fn counted_shutdown(&self) -> Shutdown {
+        match self.worker() {
+            Some(worker) if !self.is_sick() => worker.counted_shutdown(self.item.shutdown),
+            _ => self.shutdown(),
+        }
+    }
+
+    pub fn shutdown_origin(&self) -> ShutdownOrigin {
+        self.worker().map_or(ShutdownOrigin::Configured, |worker| worker.shutdown_origin)
     }
 
     pub fn is_supervisor(&self) -> bool {

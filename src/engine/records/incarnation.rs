@@ -189,6 +189,7 @@ impl Engine {
             self.reply(waiter.id, Reply::Error(ErrorKind::Noproc));
         }
         self.stop_children(node_index, reason);
+        self.shorten_running_stops(node_index);
     }
 
     /// Stops the running children of an ending supervisor, and cancels the pending starts of the

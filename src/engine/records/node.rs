@@ -145,6 +145,8 @@ pub(crate) struct StopDeadline {
     /// In dependency order, for each child, the longest sum of shutdown times along a chain from
     /// that child through those that stop after it.
     pub chains: HashMap<ChildIndex, Duration>,
+    /// For each child, the time that the siblings need which stop after it.
+    pub needed_later: HashMap<ChildIndex, Duration>,
 }
 
 /// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.

@@ -37,6 +37,7 @@ impl Display for Input {
             Input::RemoveChild { id, supervisor, child } => {
                 write!(f, "remove_child {} {supervisor} {child}", id.0)
             }
+            Input::LimitStop { tree, end } => write!(f, "limit_stop {tree} {}", end.0),
             Input::UseJointStops(enabled) => {
                 write!(f, "use_joint_stops {}", name_of(SWITCH, *enabled))
             }
@@ -104,6 +105,7 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
             supervisor: supervisor.into(),
             child: child.into(),
         },
+        ["limit_stop", tree, end] => Input::LimitStop { tree: tree.into(), end: time(end)? },
         ["use_joint_stops", switch] => Input::UseJointStops(value_of(SWITCH, switch)?),
         ["guard_roll", number, switch] => Input::GuardRoll {
             generation: generation(number)?,

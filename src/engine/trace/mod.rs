@@ -25,8 +25,8 @@ mod read;
 
 use crate::interface::event::{Event, Exit, FailedStart, Reason, Verb};
 use crate::interface::spec::{
-    AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, Status, Strategy,
-    Supervisor, Tree, Worker,
+    AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, ShutdownOrigin, Status,
+    Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::fmt::{self, Display, Write};
@@ -270,6 +270,8 @@ fn worker_keys(worker: &Worker) -> String {
         (worker.essential, " essential"),
         (worker.ready.probe, " probe"),
         (worker.manual, " manual"),
+        (worker.shutdown_origin == ShutdownOrigin::Default, " default_shutdown"),
+        (worker.shutdown_origin == ShutdownOrigin::DefaultInInit, " default_shutdown_in_init"),
     ] {
         if flag {
             keys += name;

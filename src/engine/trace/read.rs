@@ -6,8 +6,8 @@ use super::{
 };
 use crate::interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::interface::spec::{
-    Backoff, Child, Children, Ends, FailedRun, InitialStart, Kind, Limit, Order, Ready, Restart,
-    Shutdown, Status, Strategy, Supervisor, Tree, Worker,
+    Backoff, Child, Children, Ends, InitialStart, FailedRun, Kind, Limit, Order, Ready, Restart, Shutdown,
+    ShutdownOrigin, Status, Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::collections::HashMap;
@@ -378,6 +378,13 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         },
         essential: keys.flag("essential"),
         runtime_max: keys.time("runtime_max")?,
+        shutdown_origin: if keys.flag("default_shutdown_in_init") {
+            ShutdownOrigin::DefaultInInit
+        } else if keys.flag("default_shutdown") {
+            ShutdownOrigin::Default
+        } else {
+            ShutdownOrigin::Configured
+        },
         shutdown_if_sick: read_shutdown(keys, "shutdown_if_sick")?,
         manual: keys.flag("manual"),
         pool: keys.parsed("pool")?.unwrap_or(0),

@@ -171,6 +171,9 @@ impl Dispatcher {
         self.report_cut_work(generation);
 
         let Some(live) = self.live.get(&generation) else { return };
+        if let Ending::Stop(within) = ending {
+            live.worker.grant_stop_time(within);
+        }
         if matches!(ending, Ending::Kill) || self.stop_means_kill(generation) {
             live.worker.kill();
         } else if live.worker.prepare_stop_command() {

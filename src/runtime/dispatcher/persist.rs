@@ -28,6 +28,8 @@ const SAVED_AGAIN: &str = "saving the run state works again";
 pub(super) struct Persistence {
     pub(super) state_log: StateLog,
     durable: Durable,
+    /// The run state directory.
+    pub(super) run: Option<PathBuf>,
     pub(super) generation_bound: GenerationBound,
     /// The unsaved changes from the inputs of this turn that have been fully handled.
     committed: Unsaved,
@@ -51,6 +53,7 @@ impl Persistence {
         Persistence {
             state_log,
             durable,
+            run: run.clone(),
             generation_bound: GenerationBound::open(run.map(|run| run.join("generations"))),
             committed: Unsaved::default(),
             uncommitted: Unsaved::default(),

@@ -9,7 +9,7 @@ use woodward_engine::view::State;
 use woodward_engine::{Exit, PathId, Reason, Verb};
 
 use super::{Dispatcher, EFFECTS_PER_TURN};
-use crate::os::clock;
+use crate::os::{clock, pacemaker};
 use crate::runtime::{Ends, Who};
 
 /// The running trees, the results of the others, and the state of the daemon's shutdown.
@@ -45,8 +45,13 @@ impl Dispatcher {
         self.publisher.announce_shutdown();
         self.context.os.ending();
         self.abandon_first();
+        let deadline = self.persistence.run.as_deref().and_then(pacemaker::stop_deadline);
         for tree in self.trees.running.clone() {
-            self.request(&self.engine.path(tree), Verb::StopTree);
+            let tree = self.engine.path(tree);
+            if let Some(end) = deadline {
+                self.feed_engine(EngineInput::LimitStop { tree: tree.as_str().into(), end });
+            }
+            self.request(&tree, Verb::StopTree);
         }
 
         if self.queues.effects.len() > EFFECTS_PER_TURN {

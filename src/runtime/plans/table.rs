@@ -368,11 +368,7 @@ impl WorkerTable {
                     }),
                     _ => None,
                 };
-                let shutdown = match child.shutdown {
-                    spec::Shutdown::BrutalKill => Some(Duration::ZERO),
-                    spec::Shutdown::Time(time) => Some(time),
-                    spec::Shutdown::Infinity => None,
-                };
+                let shutdown = child.shutdown.limit();
 
                 let within = worker.ready.within;
                 let settle = worker.ready.settle;

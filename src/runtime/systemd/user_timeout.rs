@@ -7,7 +7,7 @@ use super::own_unit::Unit;
 use super::properties::UnitProperties;
 use super::queries::{self, PlanVersion};
 use crate::plan::Plan;
-use crate::plan::outline::longest_stop;
+use crate::plan::outline::counted_stop;
 use crate::runtime::Handle;
 use crate::units::read::values;
 use crate::util::report::print_stderr;
@@ -26,7 +26,8 @@ pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
     let text = manager.get(PROPERTY);
     let allowed =
         values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
-    let needed = match longest_stop(plan) {
+    let counted = counted_stop(&plan.tree.root, &plan.workers);
+    let needed = match counted.into_iter().chain(plan.tree.shutdown).min() {
         Some(time) if time <= allowed => return None,
         Some(time) => format!("may take {} to stop", durations::show(time)),
         None => "may take any time to stop".to_owned(),

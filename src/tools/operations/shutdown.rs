@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::unistd::geteuid;
@@ -48,6 +49,8 @@ pub(crate) struct Request<'a> {
     pub(crate) requires_cleanup: bool,
     /// Collects the work that the shutdown cuts short.
     pub(crate) cut: CutWork,
+    /// Receives the first unmount that fails.
+    pub(crate) failed_unmount: OnceLock<String>,
 }
 
 impl Request<'_> {
@@ -60,15 +63,7 @@ impl Request<'_> {
 }
 
 /// Shuts down one daemon, and waits for woodward to exit unless `no_wait` is set.
-pub(crate) fn shut_down_daemon(
-    client: &Client,
-    endpoint: &Endpoint,
-    no_wait: bool,
-) -> Result<(), Failure> {
-    shut_down_with_progress(client, endpoint, &Request { no_wait, ..Request::default() }, None)
-}
-
-/// Like [`shut_down_daemon`], and also keeps `wait` informed of what the shutdown is waiting for.
+/// Keeps `wait` informed of what the shutdown is waiting for.
 pub(crate) fn shut_down_with_progress(
     client: &Client,
     endpoint: &Endpoint,
@@ -95,7 +90,7 @@ pub(crate) fn shut_down_with_progress(
 
     let mut progress = ShutdownProgress::default();
     let streamed = follow_shutdown(client, endpoint, request, wait, &mut services, &mut progress);
-    let ShutdownProgress { has_begun, unwritten, failed_unmount, containers } = progress;
+    let ShutdownProgress { has_begun, unwritten, containers } = progress;
     if request.no_wait && has_begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());
@@ -144,11 +139,11 @@ pub(crate) fn shut_down_with_progress(
     if let Some(unit) = stopped_unit {
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     }
-    match failed_unmount {
-        Some(why) => Err(Failure::new(Code::Failed, why).hint(
+    match request.failed_unmount.get() {
+        Some(why) if request.requires_cleanup => Err(Failure::new(Code::Failed, why.clone()).hint(
             "if another node of a failover group has taken the disk over, power off this host; otherwise free the disk and unmount it",
         )),
-        None => Ok(()),
+        _ => Ok(()),
     }
 }
 
@@ -159,18 +154,19 @@ struct ShutdownProgress {
     has_begun: bool,
     /// The warnings about what the daemon could not write before its exit.
     unwritten: Vec<String>,
-    failed_unmount: Option<String>,
     /// The containers that may still be running, each with a clause that describes it.
     containers: BTreeMap<String, String>,
 }
 
 impl ShutdownProgress {
-    fn note(&mut self, fact: &FactLine, requires_cleanup: bool) {
+    fn note(&mut self, fact: &FactLine, request: &Request<'_>) {
         let text = || printable(&fact.text).into_owned();
-        if requires_cleanup && fact.marks().unmount {
-            self.failed_unmount.get_or_insert_with(text);
+        if fact.marks().unmount {
+            request.failed_unmount.get_or_init(text);
         }
-        if requires_cleanup && let Some(name) = fact.marks().container {
+        if request.requires_cleanup
+            && let Some(name) = fact.marks().container
+        {
             self.containers.insert(printable(name).into_owned(), text());
         }
         if fact.marks().at_exit {
@@ -220,7 +216,7 @@ fn follow_shutdown(
         if let Step::Fact(fact) = &step {
             request.cut.note(fact);
             services.note(fact);
-            progress.note(fact, request.requires_cleanup);
+            progress.note(fact, request);
         }
         if request.json {
             report::print(&format!("{text}\n"));

@@ -4,7 +4,7 @@
 //! | Action | What it does | Meaning of exit code 0 |
 //! |---|---|---|
 //! | `start` | Runs the tree and waits for it. | Everything is up. |
-//! | `stop` | Stops the tree in order, and terminates processes left by a killed woodward. | No process or Docker container is left. |
+//! | `stop` | Stops the tree in order before Pacemaker's timeout, and terminates processes left by a killed woodward. | No process, Docker container or mount is left. |
 //! | `monitor` | Queries the daemon. | The tree is healthy. Otherwise 190: recovering; 1: gave up; 7: not running. |
 //! | `reload`, `reload-agent` | Applies the tree file. | All changes were applied. |
 //!
@@ -36,7 +36,7 @@ use crate::control::target::{self, Target};
 use crate::daemon::trees::literal_tree_id;
 use crate::daemon::trees::{self, Trees};
 use crate::os::process::started_containers::{StartedContainer, StartedContainers};
-use crate::os::{clock, sidecar};
+use crate::os::{clock, pacemaker, sidecar};
 use crate::plan::Plan;
 use crate::record::analysis::condition::{Condition, Report, Status};
 use crate::record::view::{Kind, State};
@@ -63,6 +63,9 @@ const MAX_MONITOR_ABSENCE: Duration = Duration::from_secs(3);
 const HOST_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the Docker Engine may take to kill a container that has outlived woodward.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long before Pacemaker's timeout a `stop` kills the services that are left. Removing their
+/// containers and the exit of woodward take time too.
+const STOP_KILL_MARGIN: Duration = Duration::from_secs(15);
 /// How long before Pacemaker's timeout a `stop` gives up and reports which service does not stop.
 const STOP_REPORT_MARGIN: Duration = Duration::from_secs(3);
 
@@ -322,6 +325,7 @@ impl Agent {
         if !running {
             let _ = fs::remove_file(&gave_up);
             let _ = fs::remove_file(&stopping);
+            self.set_stop_deadline(None);
             let _ = fs::remove_file(self.marker_file(&host, "told"));
             let places = host
                 .places(&plan.tree.id, None, None)
@@ -389,13 +393,17 @@ impl Agent {
         }
     }
 
-    /// Stops the tree. If that takes too long, fails just before Pacemaker's timeout and names the
-    /// service that does not stop. The node is fenced either way.
+    /// Stops the tree within Pacemaker's timeout, which may be shorter than the tree's own. If a
+    /// process survives its kill, fails just before that timeout and names the service. The node is
+    /// fenced either way.
     fn stop(&self) -> Outcome {
         if self.id.is_empty() {
             return Ok(());
         }
         let Some(within) = action_timeout() else { return self.shut_down_and_sweep() };
+        let time = within.saturating_sub(STOP_KILL_MARGIN).max(within / 3);
+        self.set_stop_deadline(Some(clock::now() + time));
+
         let (sender, receiver) = mpsc::channel();
         let agent = self.clone();
         std::thread::spawn(move || {
@@ -403,9 +411,23 @@ impl Agent {
             let _ = sender.send(agent.shut_down_and_sweep());
         });
         let timeout = within.saturating_sub(STOP_REPORT_MARGIN).max(within / 2);
-        receiver
+        let outcome = receiver
             .recv_timeout(timeout)
-            .unwrap_or_else(|_| Err((OcfCode::Generic, self.describe_stuck_stop())))
+            .unwrap_or_else(|_| Err((OcfCode::Generic, self.describe_stuck_stop())));
+        self.set_stop_deadline(None);
+        outcome
+    }
+
+    /// Sets or removes the time at which the daemon kills what is left of the tree.
+    fn set_stop_deadline(&self, end: Option<woodward_engine::Time>) {
+        let kept = target::host().kept(None).remove(&self.id).unwrap_or_default();
+        // Most stops finish in time without the deadline, so a failure is no reason to fence.
+        if let Some(run) = &kept.run
+            && let Err(error) = pacemaker::set_stop_deadline(run, end)
+            && end.is_some()
+        {
+            print_stderr(format_args!("warning: cannot limit the stop of {}: {error}", self.id));
+        }
     }
 
     fn describe_stuck_stop(&self) -> String {
@@ -433,14 +455,15 @@ impl Agent {
         // Tell the host process that the exit is requested and must not be reported as a failure.
         let _ = fs::write(&stopping, "");
 
+        let request = shutdown::Request::default();
         let end = clock::now() + MAX_DAEMON_ABSENCE;
         loop {
             // A daemon that is exiting on its own may close the connection in the middle of its
             // response.
             let asked = match Target::any().client() {
-                Ok(client) => self
-                    .daemon(&client)
-                    .map(|daemon| shutdown::shut_down_daemon(&client, daemon, false)),
+                Ok(client) => self.daemon(&client).map(|daemon| {
+                    shutdown::shut_down_with_progress(&client, daemon, &request, None)
+                }),
                 Err(_) => None,
             };
             match asked {
@@ -460,6 +483,10 @@ impl Agent {
         if let Some(state) = &kept.run {
             sweep::terminate_leftovers(state, Duration::from_secs(10)).map_err(failed)?;
             kill_containers(&StartedContainers::in_run_state(state))?;
+        }
+        if let Some(why) = request.failed_unmount.get() {
+            // Another node must not mount a disk that this one may still have.
+            return Err((OcfCode::Generic, why.clone()));
         }
         let _ = fs::remove_file(&gave_up);
         let _ = fs::remove_file(self.started_id_file(&host));

@@ -89,8 +89,9 @@ pub fn supervisor(
         _ => None,
     };
     // Most services stop at once, so the sum of their timeouts says nothing.
-    let timeouts =
-        made.iter().filter_map(|made| Some((shutdown_timeout(made.child.shutdown)?, &made.path)));
+    let timeouts = made
+        .iter()
+        .filter_map(|made| Some((shutdown_timeout(made.child.counted_shutdown())?, &made.path)));
     if let (Some(own), Some(span)) = (own, settings.span("shutdown"))
         && let Some((longest, child)) = timeouts.max().filter(|(longest, _)| *longest > own)
         && spec.order == Order::Listed

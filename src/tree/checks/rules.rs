@@ -231,7 +231,6 @@ pub fn worker(
     unit::check(vars, own, settings, path);
     contained::check(vars, own, settings, path);
     crate::tree::service::console::check(vars, own, settings, path);
-    crate::tree::service::stop_wait::check(vars, own, settings, path);
     crate::tree::service::before_kill::check(vars, own, settings, path);
 }
 

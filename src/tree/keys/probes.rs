@@ -289,7 +289,7 @@ pub const HEALTH: &[Key] = &[
         "shutdown",
         Kind::Shutdown,
         "",
-        "The stop timeout for an unhealthy service. Default: the service's `shutdown` timeout.",
+        "The stop timeout for an unhealthy service. Default: the service's `shutdown` if that is set, and otherwise 5s.",
     )
     .proved()
     .sample("'7s'")

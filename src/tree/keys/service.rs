@@ -233,7 +233,7 @@ pub const INHERITED: &[Key] = &[
     key(
         "shutdown",
         Kind::Shutdown,
-        "5s",
+        "90s",
         "Stop timeout: how long to wait after the stop signal before killing the service.",
     )
     .plain(Plain::RenderedIfSet)

@@ -27,7 +27,7 @@ pub const SUPERVISOR: &[Key] = &[
         "semantics",
         Kind::Choice(&["services", "otp"]),
         "services",
-        "Which set of defaults applies. With otp, the limit is 1 restart in 5s, there is no backoff, a failed first start is not retried, and failures count even if a dependency caused them.",
+        "Which set of defaults applies. With otp, the limit is 1 restart in 5s, the stop timeout is 5s, there is no backoff, a failed first start is not retried, and failures count even if a dependency caused them.",
     ).exported().proved(),
     key(
         "order",

@@ -20,6 +20,6 @@ pub mod sandbox;
 pub(super) mod schedule;
 pub(super) mod scheduling;
 pub mod sockets;
-pub(super) mod stop_wait;
+mod stop_wait;
 pub mod unit;
 pub(super) mod worker;

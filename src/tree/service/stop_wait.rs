@@ -17,7 +17,13 @@ pub fn read(settings: &DecodedTable) -> Option<Duration> {
 }
 
 /// Checks that the wait can take effect. `own` is the service's table without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub fn check(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    shutdown: Shutdown,
+    path: &str,
+) {
     let Some(stop) = settings.table("stop") else { return };
     let Some(span) = stop.span("wait") else { return };
 
@@ -28,7 +34,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             .hint("remove `stop.wait`; the time to exit after the stop signal is `shutdown`");
     }
 
-    if let Shutdown::Time(timeout) = super::worker::shutdown(settings)
+    if let Shutdown::Time(timeout) = shutdown
         && read(settings).is_some_and(|wait| wait > timeout)
     {
         let message = format!(

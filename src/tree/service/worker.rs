@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use woodward_engine::event::Key;
-use woodward_engine::spec::{self, Restart, Shutdown, Status};
+use woodward_engine::spec::{self, Restart, Shutdown, ShutdownOrigin, Status};
 
 use super::console;
 use super::contained;
@@ -151,6 +151,12 @@ pub fn worker(
     let mut child = specification(id, own, &settings, level.otp, key, plan);
     failures::complete(&mut child, own, &settings, level, plan);
     failures::advise(&mut reader.vars.report, &child, own, &path);
+    if settings.get("shutdown").is_none() && !level.otp && !task {
+        use_default_shutdown(&mut child, reader.is_init);
+    }
+    if !task && !is_external {
+        super::stop_wait::check(&mut reader.vars, own, &settings, child.shutdown, &path);
+    }
     if mode != Mode::Template {
         reader.mount_keys.add(key.0 as usize, &settings);
     }
@@ -254,7 +260,10 @@ fn specification(
         id: id.into(),
         restart,
         significant: settings.boolean("significant") && !job,
-        shutdown: shutdown(settings),
+        shutdown: supervisor::shutdown(
+            settings.get("shutdown"),
+            Shutdown::Time(spec::SHORT_SHUTDOWN),
+        ),
         after: Vec::new(),
         backoff: match settings.get("backoff") {
             Some(TypedValue::Table(table)) => Some(supervisor::backoff(table)),
@@ -281,6 +290,7 @@ fn specification(
             },
             essential: settings.boolean("essential") && !job && !init,
             runtime_max: settings.duration("runtime_max").filter(|_| oneshot),
+            shutdown_origin: ShutdownOrigin::Configured,
             shutdown_if_sick: health::shutdown(settings),
             manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
             pool: 0,
@@ -386,9 +396,13 @@ fn passes(reader: &Reader, settings: &DecodedTable, is_supervisord_program: bool
     }
 }
 
-/// Returns the stop timeout of a service.
-pub(super) fn shutdown(settings: &DecodedTable) -> Shutdown {
-    supervisor::shutdown(settings.get("shutdown"), Shutdown::Time(Duration::from_secs(5)))
+/// Gives a service without `shutdown` the long default instead of OTP's.
+fn use_default_shutdown(child: &mut spec::Child, is_init: bool) {
+    child.shutdown = Shutdown::Time(spec::DEFAULT_SHUTDOWN);
+    if let spec::Kind::Worker(worker) = &mut child.kind {
+        worker.shutdown_origin =
+            if is_init { ShutdownOrigin::DefaultInInit } else { ShutdownOrigin::Default };
+    }
 }
 
 fn build_plan(

@@ -291,6 +291,8 @@ fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String
             _ if !none && settings.get(key.name).is_none() && !key.default.is_empty() => {
                 let default = if key.name == "exhausted" && group {
                     "\"failover\"".to_owned()
+                } else if key.name == "shutdown" && settings.keyword("kind") == Some("task") {
+                    default_text(key, true)
                 } else {
                     default_text(key, otp)
                 };
@@ -352,6 +354,7 @@ fn default_text(key: &Key, otp: bool) -> String {
         "intensity" if otp => "1",
         "period" if otp => "5s",
         "initial_start" if otp => "fail",
+        "shutdown" if otp && key.default != "infinity" => "5s",
         _ => key.default,
     };
     match key.kind {

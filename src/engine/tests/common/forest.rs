@@ -175,6 +175,7 @@ pub fn random_child(
                 },
                 essential: beyond && random.chance(3),
                 runtime_max: (oneshot && random.chance(50)).then(|| ms(random, 2000)),
+                shutdown_origin: woodward_engine::spec::ShutdownOrigin::Configured,
                 shutdown_if_sick: (beyond && random.chance(10))
                     .then(|| Shutdown::Time(ms(random, 2000))),
                 manual: false,

@@ -19,6 +19,7 @@
 //! | `remove a` | terminates and deletes a child of the root as one request |
 //! | `add a after=b` | adds a worker to the root |
 //! | `joint stops` | lets added children stop together |
+//! | `stop by 500` | gives the stop of the tree a deadline at 500 ms |
 //! | `apply of NAME` | applies a named plan |
 //! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
 //! | `a: stop`, `s: terminate_child a`, ... | a request |
@@ -181,6 +182,10 @@ impl ScriptRunner {
                     supervisor: "t".into(),
                     child: (*child).into(),
                 });
+            }
+            ["stop", "by", ms] => {
+                let end = Time(ms.parse().expect("milliseconds"));
+                return self.feed_engine(Input::LimitStop { tree: "t".into(), end });
             }
             ["joint", "stops"] => return self.feed_engine(Input::UseJointStops(true)),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),

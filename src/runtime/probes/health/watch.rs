@@ -819,7 +819,7 @@ mod tests {
                 // service.
                 let siblings =
                     group.iter().map(|at| &children[*at]).filter(|other| other.id != child.id);
-                let own = spec.shutdown_if_sick.unwrap_or(child.shutdown);
+                let own = spec.unhealthy_shutdown(child.shutdown);
                 let timeout = |shutdown| match shutdown {
                     Shutdown::Time(time) => time,
                     _ => panic!("{} needs a stop timeout", worker.path),

@@ -232,6 +232,8 @@ struct Rare {
     stop_waited: Duration,
     /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
     updated_shutdown: Option<Option<Duration>>,
+    /// The timeout of the current stop, for a service with `stop.input`.
+    granted_stop_time: Option<Duration>,
     queue_time: timeouts::QueueTime,
 
     // Kills for lack of memory.

@@ -95,8 +95,17 @@ impl WorkerState {
             Scope::Main,
         );
         self.report(WorkerEvent::StopInputTyped);
-        self.signal_after(self.child.shutdown.map(|time| time / 2));
+        let granted = self.lock().rare().granted_stop_time;
+        self.signal_after(granted.or(self.child.shutdown).map(|time| time / 2));
         true
+    }
+
+    /// Notes the timeout of the coming stop, which can be shorter than `shutdown`. The signal that
+    /// follows `stop.input` must still come before the kill.
+    pub(in crate::runtime) fn grant_stop_time(&self, within: Option<std::time::Duration>) {
+        if self.plan().stop_input().is_some() {
+            self.lock().rare().granted_stop_time = within;
+        }
     }
 
     fn terminal_name(&self) -> String {
