@@ -21,16 +21,30 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
     )))
 }
 
-/// Announces that a command will stop the services of trees other than those in `named`, because
-/// they share a run state.
-pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
+/// Returns the trees other than those in `named` whose services a killed woodward has left in this
+/// run state.
+pub(crate) fn other_trees_left(state: &Path, named: &[String]) -> Vec<String> {
+    if woodward_keeper::served(state).is_some() {
+        return Vec::new();
+    }
+
     let running = woodward_keeper::noted(state);
     let mut others: Vec<&str> =
         running.iter().map(|process| ChildPath::new(&process.name).tree()).collect();
-    others.retain(|tree| !named.iter().any(|id| ChildPath::new(id).tree() == *tree));
+    // A name that starts with a plus sign belongs to one of the daemon's own commands.
+    others.retain(|tree| {
+        !tree.starts_with('+') && !named.iter().any(|id| ChildPath::new(id).tree() == *tree)
+    });
     others.stable_sort();
     others.dedup();
-    if !others.is_empty() && woodward_keeper::served(state).is_none() {
+    others.into_iter().map(str::to_owned).collect()
+}
+
+/// Announces that `run` will stop the services of trees other than those in `named`, because they
+/// share a run state.
+pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
+    let others = other_trees_left(state, named);
+    if !others.is_empty() {
         let (named, others) = (named.join(", "), others.join(", "));
         print_stderr(format_args!(
             "warning: {named} ran in one woodward with other trees; this also stops: {others}"

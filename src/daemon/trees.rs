@@ -200,9 +200,10 @@ pub(crate) fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
         return None;
     }
     let id = &plans.iter().find(|plan| plan.pacemaker.is_some())?.tree.id;
+    let all = plans.iter().map(|plan| &*plan.tree.id).collect::<Vec<_>>().join(" ");
     Some(format!(
         "warning: {id} has engine = \"pacemaker\", so this is a second copy if Pacemaker runs it on another node\n\
-         hint: unless this is a test, run woodward shutdown {id}, and then woodward cluster start {id}"
+         hint: unless this is a test, run woodward shutdown {all}, and then woodward cluster start {id}"
     ))
 }
 

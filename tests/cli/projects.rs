@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::check;
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, is_alive};
 
 fn with_two_projects() -> Bed {
     let bed = Bed::new();
@@ -17,32 +17,51 @@ fn with_two_projects() -> Bed {
 }
 
 #[test]
-fn a_command_names_the_other_trees_that_it_affects() {
+fn a_command_that_would_affect_a_tree_that_it_does_not_name_is_refused() {
     let mut bed = with_two_projects();
     bed.run(&["shop.toml", "wiki.toml"]);
     bed.wait_until_up();
-    check(&bed, &["shutdown", "wiki"], 0, &["also stops: shop\n", "woodward stop wiki"]);
+    let pids = ["shop/web", "wiki/web"].map(|path| bed.pid(path));
+
+    let hints = ["also runs shop", "`woodward stop wiki`", "`woodward shutdown wiki shop`"];
+    check(&bed, &["shutdown", "wiki"], 64, &hints);
+    check(&bed, &["forget", "shop", "--state", "state"], 1, &["woodward shutdown shop wiki"]);
+
+    bed.kill_keeper();
+    let sweep = "`woodward sweep shop wiki --state state`";
+    for name in ["shop.toml", "shop"] {
+        check(&bed, &["sweep", name, "--state", "state"], 64, &["also ran wiki", sweep]);
+    }
+    assert!(pids.into_iter().all(is_alive));
+    check(&bed, &["sweep", "wiki", "shop", "--state", "state"], 0, &["2 processes stopped"]);
+    bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
+
+    let revisions =
+        || std::fs::read_dir(bed.path().join("state/.revisions")).expect("a directory").count();
+    for name in ["shop", "wiki"] {
+        let hint = "`woodward forget shop wiki --state state`";
+        check(&bed, &["forget", name, "--state", "state"], 64, &["shares its history", hint]);
+    }
+    assert_eq!(revisions(), 2);
+    check(&bed, &["forget", "shop", "wiki", "--state", "state"], 0, &[]);
+    assert_eq!(revisions(), 0);
+}
+
+#[test]
+fn without_a_name_or_as_the_stop_command_of_a_unit_all_trees_are_stopped() {
+    let mut bed = with_two_projects();
+    bed.run(&["shop.toml", "wiki.toml"]);
+    bed.wait_until_up();
+    check(&bed, &["shutdown"], 0, &["shop, wiki: stopped"]);
     bed.wait_for_exit();
+
     bed.run(&["shop.toml", "wiki.toml"]);
     bed.wait_until_up();
     bed.kill_keeper();
-    check(
-        &bed,
-        &["sweep", "shop.toml", "--state", "state"],
-        0,
-        &["also stops: wiki\n", "2 processes stopped"],
-    );
-    bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
-    let revisions =
-        || std::fs::read_dir(bed.path().join("state/.revisions")).expect("a directory").count();
-    assert_eq!(revisions(), 2);
-    check(
-        &bed,
-        &["forget", "shop", "--state", "state"],
-        0,
-        &["also deletes the history of: wiki\n"],
-    );
-    assert_eq!(revisions(), 0);
+    let mut sweep = bed.command();
+    sweep.args(["sweep", "shop.toml", "--state", "state"]).env("SERVICE_RESULT", "success");
+    let output = sweep.output().expect("the program starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("2 processes stopped"), "{output:?}");
 }
 
 #[test]
@@ -50,7 +69,7 @@ fn forget_names_the_tree_that_shares_the_history() {
     let mut bed = with_two_projects();
     bed.run(&["shop.toml", "wiki.toml"]);
     bed.wait_until_up();
-    check(&bed, &["shutdown", "shop"], 0, &[]);
+    check(&bed, &["shutdown", "shop", "wiki"], 0, &[]);
     bed.wait_for_exit();
     bed.run(&["wiki.toml"]);
     bed.wait_until_up();
@@ -69,7 +88,7 @@ fn forget_names_the_tree_that_shares_the_history() {
         &bed,
         &forget,
         64,
-        &["shares its history with shop", "woodward forget shop --state state"],
+        &["shares its history with shop", "woodward forget shop wiki --state state"],
     );
     let deleted = "deleted the history of shop\ndeleted the history of wiki";
     check(&bed, &["forget", "wiki", "shop", "--state", "state"], 0, &[deleted]);

@@ -1,7 +1,7 @@
 //! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees
 //! that are not running.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,6 +10,7 @@ use crate::control::offline;
 use crate::control::places::Kept;
 use crate::control::resolve;
 use crate::control::target::{Target, host};
+use crate::daemon::existing::other_trees_left;
 use crate::record::events::fact::FactLine;
 use crate::runtime::changes::store::revisions_directory;
 use crate::runtime::saved;
@@ -19,7 +20,8 @@ use crate::util::report::{self, Code, Failure};
 ///
 /// This also deletes its revisions and its last lines of output, and `status` no
 /// longer lists the tree. Log files named in its tree file are kept. The command
-/// refuses a tree that is running or still has processes.
+/// refuses a tree that is running or still has processes. Trees that ran in one
+/// woodward share their history, and must be named together.
 ///
 /// With --var, it keeps the history and deletes only variables that were saved
 /// with `apply --save`. Use this if a saved value keeps the tree from starting.
@@ -44,9 +46,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn forget(args: &Args) -> Result<(), Failure> {
-    let running: Vec<String> = match args.target.client() {
+    // The trees of each running daemon.
+    let running: Vec<Vec<String>> = match args.target.client() {
         Ok(client) => {
-            client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
+            client.endpoints().iter().map(|endpoint| endpoint.daemon.trees.clone()).collect()
         }
         Err(failure) if failure.code == Code::NoDaemon => Vec::new(),
         Err(failure) => return Err(failure),
@@ -56,7 +59,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
         return args
             .trees
             .iter()
-            .try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
+            .try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running.concat()));
     }
 
     let kept = host().kept(args.state.as_deref());
@@ -67,6 +70,13 @@ fn forget(args: &Args) -> Result<(), Failure> {
         .map(|state| format!(" --state {}", state.display()))
         .unwrap_or_default();
     let is_named = |name: &str| args.trees.iter().any(|tree| tree.trim_matches('/') == name);
+    let refuse_shared = |asked: &str, others: &[&str]| {
+        let named = args.trees.iter().map(|tree| tree.trim_matches('/'));
+        let all = with_shared_histories(named.chain(others.iter().copied()), &kept).join(" ");
+        let others = others.join(", ");
+        Failure::usage(format!("cannot forget {asked}: it shares its history with {others}"))
+            .hint(format!("to delete it for all of them, run `woodward forget {all}{state_flag}`"))
+    };
 
     // A tree whose events are in another tree's history is reported only after that history is
     // deleted.
@@ -85,10 +95,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
 
         let Some(stored) = kept.get(asked) else {
             if let Some(first) = remaining.first() {
-                return Err(Failure::usage(format!(
-                    "cannot forget {asked}: it shares its history with {first}"
-                ))
-                .hint(format!("to delete both, run `woodward forget {first}{state_flag}`")));
+                return Err(refuse_shared(asked, &[first.as_str()]));
             }
             if !deleted.is_empty() {
                 shared.push((
@@ -110,16 +117,9 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let facts = offline::read_events(stored).unwrap_or_default();
         check_not_running(asked, stored, &facts, &running, &state_flag)?;
 
-        let roots = facts
-            .iter()
-            .map(|fact| fact.path.as_str())
-            .filter(|path| !path.is_empty() && !path.contains('/'));
-        let others: BTreeSet<&str> = roots.filter(|root| !is_named(root)).collect();
+        let others: Vec<&str> = trees_in(&facts).into_iter().filter(|it| !is_named(it)).collect();
         if !others.is_empty() {
-            let others = Vec::from_iter(others.iter().copied()).join(", ");
-            report::print_stderr(format_args!(
-                "warning: this also deletes the history of: {others}"
-            ));
+            return Err(refuse_shared(asked, &others));
         }
         for other in remaining {
             report::print_stderr(format_args!(
@@ -127,9 +127,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
             ));
         }
 
-        // A tree that also has a history of its own keeps its revisions until that is deleted.
-        let trees = others.into_iter().filter(|tree| !kept.contains_key(*tree)).chain([asked]);
-        let revisions = trees.filter_map(|tree| Some(revisions_directory(state.as_ref()?, tree)));
+        let revisions = state.iter().map(|state| revisions_directory(state, asked));
         let own = stored.history.iter().chain(&stored.run).cloned();
         directories.push((asked, revisions.chain(own).collect::<Vec<_>>()));
     }
@@ -139,6 +137,30 @@ fn forget(args: &Args) -> Result<(), Failure> {
     }
 
     Ok(())
+}
+
+/// Returns the trees that have events in a history.
+fn trees_in(facts: &[FactLine]) -> BTreeSet<&str> {
+    let paths = facts.iter().map(|fact| fact.path.as_str());
+    paths.filter(|path| !path.is_empty() && !path.contains('/')).collect()
+}
+
+/// Returns these trees, and all that would lose events if their histories were deleted.
+fn with_shared_histories<'a>(
+    trees: impl Iterator<Item = &'a str>,
+    kept: &BTreeMap<String, Kept>,
+) -> Vec<String> {
+    let mut open: Vec<String> = trees.map(str::to_owned).collect();
+    let mut all = BTreeSet::new();
+    while let Some(tree) = open.pop() {
+        let stored = kept.get(&tree);
+        if all.insert(tree)
+            && let Some(facts) = stored.and_then(offline::read_events)
+        {
+            open.extend(trees_in(&facts).into_iter().map(str::to_owned));
+        }
+    }
+    all.into_iter().collect()
 }
 
 /// Deletes the directories of the tree `asked`. Those that do not exist are skipped.
@@ -161,21 +183,25 @@ fn check_not_running(
     asked: &str,
     stored: &Kept,
     facts: &[FactLine],
-    running: &[String],
+    running: &[Vec<String>],
     state_flag: &str,
 ) -> Result<(), Failure> {
-    let is_running = running.iter().any(|id| id == asked);
-    if !is_running
-        && let Some(other) = running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
-    {
+    let shutdown = |tree: &str| {
+        let daemon = running.iter().find(|trees| trees.iter().any(|id| id == tree));
+        format!("woodward shutdown {}", daemon.map_or(tree.to_owned(), |trees| trees.join(" ")))
+    };
+
+    let is_running = running.iter().flatten().any(|id| id == asked);
+    let has_events = |id: &&String| facts.iter().any(|fact| fact.path == **id);
+    if !is_running && let Some(other) = running.iter().flatten().find(has_events) {
         let message =
             format!("cannot forget {asked}: it shares its history with {other}, which is running");
-        return Err(Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}")));
+        return Err(Failure::new(Code::Failed, message).hint(shutdown(other)));
     }
 
     if is_running || stored.run.as_deref().and_then(woodward_keeper::served).is_some() {
         return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
-            .hint(format!("woodward shutdown {asked}")));
+            .hint(shutdown(asked)));
     }
 
     if let Some(run) = &stored.run
@@ -183,7 +209,9 @@ fn check_not_running(
     {
         let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
         let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
-        let sweep = format!("woodward sweep {asked}{state_flag}");
+        let mut trees = vec![asked.to_owned()];
+        trees.extend(other_trees_left(run, &[asked.to_owned()]));
+        let sweep = format!("woodward sweep {}{state_flag}", trees.join(" "));
         let mut hint = format!("run `{sweep}` to stop {them}");
         if !crate::os::pacemaker::is_running() {
             hint += &format!(", or `woodward run FILE` to supervise {them} again");

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::cli::running::run;
 use crate::control::places::Places;
 use crate::control::target::host;
-use crate::daemon::existing::announce_other_trees;
+use crate::daemon::existing::other_trees_left;
 use crate::daemon::lost_state;
-use crate::daemon::trees::Trees;
+use crate::daemon::trees::{self, Trees};
 use crate::os;
 use crate::tools::operations::sweep::terminate_leftovers;
 use crate::util::report::{Code, Failure, end, print};
@@ -19,6 +19,7 @@ use crate::util::values::quantities;
 ///
 /// You do not need this before restarting woodward: `woodward run` takes over
 /// the running services. If the tree file no longer exists, give the tree's id.
+/// If the killed woodward ran several trees, name all of them.
 ///
 /// As ExecStopPost= of a unit, it stops nothing after a failure
 /// ($SERVICE_RESULT), because systemd is about to restart woodward. It does
@@ -60,8 +61,10 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         );
         return Ok(());
     }
-    let (name, ids) = match known_tree(&args) {
-        Some(id) => (id.clone(), Some(vec![id])),
+    // The stop command of a unit cleans up after all trees, including those that an apply has added.
+    let names_trees = !args.trees.files.is_empty() && std::env::var_os("SERVICE_RESULT").is_none();
+    let (name, ids) = match known_trees(&args) {
+        Some((name, ids)) => (name, Some(ids)),
         None => (state_name(&mut args.trees, args.state.as_deref())?, run::tree_ids(&args.trees)),
     };
     let places = places_of(&name, &args)?;
@@ -70,8 +73,9 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         host().has_sessions() && args.state.is_none(),
         &format!("sweep {name}"),
     )?;
-    if let Some(ids) = &ids {
-        announce_other_trees(&places.run, ids);
+    if names_trees {
+        let ids = ids.or_else(|| computed_ids(&args.trees)).unwrap_or_else(|| vec![name]);
+        refuse_unnamed_trees(&places.run, &ids, args.state.as_deref())?;
     }
     match terminate_leftovers(&places.run, args.within)? {
         0 => {}
@@ -95,15 +99,45 @@ fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure
     })
 }
 
-/// Returns the argument if it is the ID of a tree instead of a file. The tree file may no longer
-/// exist.
-fn known_tree(args: &Args) -> Option<String> {
-    let [name] = &args.trees.files[..] else { return None };
-    let id = name.to_str()?;
-    if name.exists() {
-        return None;
+/// If the arguments are the IDs of trees instead of files, returns the ID that their run state is
+/// named after, and all of them. The tree files may no longer exist.
+fn known_trees(args: &Args) -> Option<(String, Vec<String>)> {
+    let id = |name: &PathBuf| name.to_str().filter(|_| !name.is_file()).map(str::to_owned);
+    let ids: Vec<String> = args.trees.files.iter().map(id).collect::<Option<_>>()?;
+    let kept = host().kept(args.state.as_deref());
+
+    let known: Vec<&String> = ids.iter().filter(|id| kept.contains_key(*id)).collect();
+    let has_processes = |id: &&&String| {
+        kept[**id].run.as_deref().is_some_and(|run| !woodward_keeper::noted(run).is_empty())
+    };
+    let name = known.iter().find(has_processes).or(known.first())?.to_string();
+    Some((name, ids))
+}
+
+/// Returns the IDs of trees whose `id` has variables, if their files can be loaded.
+fn computed_ids(files: &Trees) -> Option<Vec<String>> {
+    let (plans, _) = trees::plans(files).ok()?;
+    Some(plans.iter().map(|plan| plan.tree.id.to_string()).collect())
+}
+
+/// Fails if the run state also has processes of trees other than those in `named`.
+fn refuse_unnamed_trees(run: &Path, named: &[String], state: Option<&Path>) -> Result<(), Failure> {
+    let others = other_trees_left(run, named);
+    if others.is_empty() {
+        return Ok(());
     }
-    host().kept(args.state.as_deref()).contains_key(id).then(|| id.to_owned())
+
+    let message = format!(
+        "cannot sweep {}: the killed woodward also ran {}",
+        named.join(", "),
+        others.join(", ")
+    );
+    let state = state.map(|state| format!(" --state {}", state.display())).unwrap_or_default();
+    Err(Failure::usage(message).hint(format!(
+        "to stop the services of all these trees, run `woodward sweep {} {}{state}`",
+        named.join(" "),
+        others.join(" ")
+    )))
 }
 
 fn places_of(name: &str, args: &Args) -> Result<Places, Failure> {

@@ -478,8 +478,9 @@ fn ensure_trees_are_not_running(ids: &[String], args: &Args, host: &Host) -> Res
                 let message =
                     format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
                 let hint = other_copy_hint(id, args, host).unwrap_or_else(|| {
+                    let stop = if daemon.trees.len() > 1 { "apply --remove" } else { "shutdown" };
                     format!(
-                        "change it with woodward apply FILE, or stop it with woodward shutdown {id}"
+                        "change it with woodward apply FILE, or stop it with woodward {stop} {id}"
                     )
                 });
                 return Err(refused_by(pid, Failure::new(Code::TryAgain, message).hint(hint)));

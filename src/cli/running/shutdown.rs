@@ -20,7 +20,7 @@ use std::process::ExitCode;
 /// running, use `woodward stop PATH`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Shut down the woodward that runs this tree [default: the only one]
+    /// Shut down the woodward that runs these trees and no others [default: the only one]
     #[arg(value_name = "TREE")]
     trees: Vec<String>,
     /// Shut down every running woodward
@@ -63,8 +63,8 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     };
     let mut outcome = Ok(());
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
-    for endpoint in &selected {
-        announce_other_trees(&args.trees, &endpoint.daemon.trees);
+    if stops_unit.is_none() {
+        refuse_unnamed_trees(&args.trees, &selected)?;
     }
 
     let warnings =
@@ -117,21 +117,24 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     outcome
 }
 
-/// Says which of a daemon's trees will stop although the command line names only others.
-fn announce_other_trees(asked: &[String], running: &[String]) {
-    let (named, others): (Vec<&str>, Vec<&str>) = running
-        .iter()
-        .map(String::as_str)
-        .partition(|tree| asked.iter().any(|asked| asked == tree));
-    if !named.is_empty() && !others.is_empty() {
-        report::print_stderr(format_args!(
-            "warning: {} shares its woodward with other trees; shutting it down also stops: {}\n\
-             hint: to stop one tree and leave the others running, use woodward stop {}",
-            named.join(", "),
-            others.join(", "),
-            named.join(" ")
-        ));
+/// Fails if the command line names some trees, and the shutdown would also stop others.
+fn refuse_unnamed_trees(named: &[String], selected: &[&Endpoint]) -> Result<(), Failure> {
+    let running = selected.iter().flat_map(|endpoint| &endpoint.daemon.trees);
+    let others: Vec<&str> =
+        running.filter(|tree| !named.contains(tree)).map(String::as_str).collect();
+    if named.is_empty() || others.is_empty() {
+        return Ok(());
     }
+
+    let message = format!(
+        "cannot shut down {}: the same woodward also runs {}",
+        named.join(", "),
+        others.join(", ")
+    );
+    let (named, others) = (named.join(" "), others.join(" "));
+    Err(Failure::usage(message).hint(format!(
+        "to leave the other trees running, run `woodward stop {named}`; to stop them too, run `woodward shutdown {named} {others}`"
+    )))
 }
 
 /// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets
