@@ -177,8 +177,8 @@ fn differences_from_cron(
     if lines.iter().any(|line| matches!(line, Line::Job(entry) if entry.times != "@reboot")) {
         differences.extend([
             "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
-            "the tree kills the background processes of a scheduled job when the job exits, including the delivery \
-             that `mail` or `sendmail` may start; to let them run on, as cron does, set `stop.kill = \"process\"`",
+            "the tree kills the background processes of a scheduled job 90 s after the job exits, or 5 s after it if they \
+             have detached; to let them run on, as cron does, set `stop.kill = \"process\"`",
         ]);
     }
     if !variables.contains_key("MAILTO") {
@@ -303,8 +303,8 @@ fn convert(
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
     let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
     let script = if command.contains(">(") && !starts_background_process(&command) {
-        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and
-        // `$(...)` waits until it is closed.
+        // A shell does not wait for a process substitution, and cron gives it unlimited time. All
+        // processes inherit descriptor 9, and `$(...)` waits until it is closed.
         Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1"))
     } else {
         input.is_some().then(|| script.to_owned())
@@ -333,7 +333,7 @@ fn convert(
     node.set("environment", table(variables.iter().map(|(name, value)| (name, string(value)))));
 
     if entry.times != "@reboot" && starts_background_process(&command) {
-        let why = "the job was imported, but its background processes are killed when it exits; \
+        let why = "the job was imported, but its background processes are killed after it exits; \
                    a daemon must become a service that runs in the foreground";
         let what = super::abbreviate(&command);
         node.comments.push(super::skipped_comment(&entry.place, &what, why));

@@ -328,6 +328,15 @@ impl WorkerPlan {
         self.container.is_none().then_some(mode)
     }
 
+    /// Returns whether a run lasts until the process group of the main process has finished. The
+    /// processes of a container or a unit are not in that group.
+    pub(crate) fn awaits_process_group(&self) -> bool {
+        self.oneshot
+            && self.kill_mode() != KillMode::Process
+            && self.container.is_none()
+            && self.unit.is_none()
+    }
+
     /// Returns the keys that are typed to stop the service.
     pub(crate) fn stop_input(&self) -> Option<&str> {
         self.console.as_ref()?.stop_input.as_deref()

@@ -58,6 +58,18 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
         },
     },
     PlanDeviation {
+        deviation: Deviation::RunEndsEarly,
+        weight: Some(Weight::Notable),
+        means: "a job has succeeded when its main process has, and systemd then stops the rest of its process group; make the command wait for its processes",
+        paths: |plan| with_worker(plan, |it| it.awaits_process_group() && it.schedule.is_some()),
+    },
+    PlanDeviation {
+        deviation: Deviation::RunEndsEarly,
+        weight: None,
+        means: "a one-shot is done when its main process has succeeded, and nothing waits for the rest of its process group",
+        paths: |plan| with_worker(plan, |it| it.awaits_process_group() && it.schedule.is_none()),
+    },
+    PlanDeviation {
         deviation: Deviation::LogRotation,
         weight: Some(Weight::Notable),
         means: "a log file that was moved is not reopened; use logrotate with copytruncate",

@@ -45,6 +45,7 @@ mod order;
 mod output;
 mod probes;
 pub(crate) mod problems;
+mod process_groups;
 mod readiness;
 mod restart_loop;
 mod restart_with;

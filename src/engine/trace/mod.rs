@@ -25,8 +25,8 @@ mod read;
 
 use crate::interface::event::{Event, Exit, FailedStart, Reason, Verb};
 use crate::interface::spec::{
-    AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, ShutdownOrigin, Status,
-    Strategy, Supervisor, Tree, Worker,
+    AutoShutdown, Child, Children, Exhausted, FailedRun, Kind, Restart, Shutdown, ShutdownOrigin,
+    Status, Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::fmt::{self, Display, Write};

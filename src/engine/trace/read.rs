@@ -6,8 +6,8 @@ use super::{
 };
 use crate::interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::interface::spec::{
-    Backoff, Child, Children, Ends, InitialStart, FailedRun, Kind, Limit, Order, Ready, Restart, Shutdown,
-    ShutdownOrigin, Status, Strategy, Supervisor, Tree, Worker,
+    Backoff, Child, Children, Ends, FailedRun, InitialStart, Kind, Limit, Order, Ready, Restart,
+    Shutdown, ShutdownOrigin, Status, Strategy, Supervisor, Tree, Worker,
 };
 use crate::{Input, Time};
 use std::collections::HashMap;

@@ -165,8 +165,13 @@ pub(in crate::os) fn session(pid: i32) -> i32 {
     unsafe { libc::getsid(pid) }.max(0)
 }
 
+/// Returns the process group of a process, if the process exists.
+pub(in crate::os) fn process_group(pid: i32) -> Option<i32> {
+    nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid))).ok().map(nix::unistd::Pid::as_raw)
+}
+
 /// Returns whether this process group contains a process that is not a zombie.
-fn process_group_is_alive(group: i32) -> bool {
+pub(in crate::os) fn process_group_is_alive(group: i32) -> bool {
     // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
     if unsafe { libc::kill(-group, 0) } != 0
         && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)

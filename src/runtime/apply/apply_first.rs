@@ -277,8 +277,12 @@ impl Applier<'_> {
     async fn run_first(&self, attempt: Attempt<'_>, path: &str) -> Result<(), Refused> {
         let Attempt { id, proposal: Proposal { plan, revision, .. }, who } = attempt;
         let worker = plan.workers.iter().find(|worker| worker.path == path);
-        let kind = children_by_path(&plan.tree).get(path).map(|child| &child.kind);
-        let (Some(worker), Some(spec::Kind::Worker(spec))) = (worker, kind) else { return Ok(()) };
+        let child = children_by_path(&plan.tree).get(path).copied();
+        let (Some(worker), Some(spec::Child { kind: spec::Kind::Worker(spec), shutdown, .. })) =
+            (worker, child)
+        else {
+            return Ok(());
+        };
 
         let mut abort = self.progress.abort_signal(id);
         if *abort.borrow_and_update() {
@@ -289,7 +293,13 @@ impl Applier<'_> {
         crate::runtime::plans::secrets::remember_plan(&format!("next tree {}", plan.tree.id), plan);
         let (started, generation) = oneshot::channel();
         let (ended, mut end) = oneshot::channel();
-        let step = ApplyStep::Run { plan: Arc::new(worker.clone()), started, ended };
+        let step = ApplyStep::Run {
+            plan: Arc::new(worker.clone()),
+            shutdown: shutdown.limit(),
+            success: spec.ends.success.clone(),
+            started,
+            ended,
+        };
         self.runtime.inbox.post(Input::ApplyStep(Box::new(step)));
         let generation = generation.await.map_err(|_| Refused::Closed)?;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
+use woodward_engine::spec::Status;
 use woodward_engine::trial::Trial;
 use woodward_engine::{Exit, Gen, Incident};
 
@@ -19,9 +20,6 @@ use crate::os::clock;
 use crate::plan::WorkerPlan;
 use crate::record::events::fact::FactLine;
 
-/// How long the `after_stop` hooks of a one-shot that runs first may take.
-const AFTER_STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// A one-shot that runs first, and where its result goes.
 pub(super) type RunsFirst = (Gen, oneshot::Sender<Result<Exit, String>>);
 
@@ -30,11 +28,11 @@ impl Dispatcher {
     pub(super) fn apply_step(&mut self, step: ApplyStep) {
         match step {
             ApplyStep::Run { .. } if self.trees.shutdown != ShutdownState::NotRequested => {}
-            ApplyStep::Run { plan, started, ended } => {
+            ApplyStep::Run { plan, shutdown, success, started, ended } => {
                 let generation = Gen(self.engine.last_generation().0 + 1);
                 if started.send(generation).is_ok() {
                     self.configuration.runs_first = Some((generation, ended));
-                    self.run_first(&plan, generation);
+                    self.run_first(&plan, shutdown, &success, generation);
                 }
             }
             ApplyStep::AwaitComparisons(waiting) => self.await_comparisons(waiting),
@@ -77,7 +75,13 @@ impl Dispatcher {
     /// Starts a one-shot that the engine does not know about. Its process has its own path, so that
     /// it cannot collide with a restart of the old version and a later daemon stops it. Its
     /// output goes to the log of the real path.
-    fn run_first(&mut self, plan: &WorkerPlan, generation: Gen) {
+    fn run_first(
+        &mut self,
+        plan: &WorkerPlan,
+        shutdown: Option<Duration>,
+        success: &[Status],
+        generation: Gen,
+    ) {
         self.engine.reserve_generations(generation);
         // If the generation cannot be reserved, the next regular start reports it.
         let _ = self.persistence.generation_bound.reserve(generation);
@@ -85,8 +89,7 @@ impl Dispatcher {
         let Some(entry) = self.table.worker(key) else { return };
         let stream = self.record.stream(plan, &plan.path).ok();
         let path = format!("{}#apply", plan.path).into();
-        let child =
-            Arc::new(Child::new(path, entry.plan.clone(), Some(AFTER_STOP_TIMEOUT), stream));
+        let child = Arc::new(Child::new(path, entry.plan.clone(), shutdown, success, stream));
         self.children.insert(child.path.clone(), child.clone());
         let worker =
             WorkerState::new(self.context.clone(), child, generation, true, Incident::default());
@@ -113,9 +116,14 @@ impl Dispatcher {
         if self.configuration.runs_first.as_ref().is_none_or(|(first, _)| *first != generation) {
             return;
         }
-        let result = match event {
-            WorkerEvent::Ended(exit) => Ok(*exit),
-            WorkerEvent::Failed(error) => Err(error.text.clone()),
+        let cause =
+            self.live.get(&generation).and_then(|live| live.details.as_ref()?.error.as_ref());
+        let result = match (event, cause) {
+            (WorkerEvent::Failed(error), _)
+            | (WorkerEvent::Ended(Exit::Signal(libc::SIGKILL)), Some(error)) => {
+                Err(error.text.clone())
+            }
+            (WorkerEvent::Ended(exit), _) => Ok(*exit),
             _ => return,
         };
         if let Some((_, ended)) = self.configuration.runs_first.take() {

@@ -107,6 +107,8 @@ pub(in crate::runtime) enum ApplyStep {
     /// Runs a one-shot of the new plan beside the running tree.
     Run {
         plan: Arc<WorkerPlan>,
+        shutdown: Option<std::time::Duration>,
+        success: Vec<woodward_engine::spec::Status>,
         started: oneshot::Sender<Gen>,
         ended: oneshot::Sender<Result<Exit, String>>,
     },

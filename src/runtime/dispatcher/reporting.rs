@@ -35,9 +35,9 @@ pub(super) struct PendingFact {
 }
 
 /// Returns the event for processes that were killed after the main process exited. After a
-/// successful exit that was not requested, the service most likely daemonized, so the event
-/// explains that.
-fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
+/// successful exit that was not requested, a service most likely daemonized, so the event
+/// explains that. A one-shot is meant to exit.
+fn leftovers_event(fact: &Fact, line: &FactLine, who: &str, is_oneshot: bool) -> FactLine {
     let at = line.at;
     let incident = line.incident;
     let path = &line.path;
@@ -47,7 +47,7 @@ fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
         What::Ended { exit: Exit::Code(0), asked: false, .. }
             | What::StartFailed { why: FailedStart::Ended(Exit::Code(0)) }
     );
-    if normal {
+    if normal && !is_oneshot {
         let text = format!(
             "killed its background processes: {who}; a service must stay in the foreground"
         );
@@ -265,7 +265,8 @@ impl Dispatcher {
         {
             budget = self.table.supervisor_budget(above);
         }
-        let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who));
+        let is_oneshot = entry.is_some_and(|entry| entry.plan.oneshot);
+        let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who, is_oneshot));
         if leftovers.as_ref().is_some_and(|fact| fact.has_kind(EventKind::BackgroundKilled)) {
             self.annotations.mark_daemonized(&line.path);
         }

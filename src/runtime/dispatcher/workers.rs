@@ -181,7 +181,13 @@ impl Dispatcher {
         }
         // The plan of an instance has the path of its template.
         let own = if *entry.plan.path == *path { entry.plan.path.clone() } else { path.into() };
-        let child = Arc::new(Child::new(own, entry.plan.clone(), entry.shutdown, stream.ok()));
+        let child = Arc::new(Child::new(
+            own,
+            entry.plan.clone(),
+            entry.shutdown,
+            &entry.success,
+            stream.ok(),
+        ));
         self.children.insert(child.path.clone(), child.clone());
         Some(child)
     }

@@ -107,6 +107,8 @@ pub(in crate::runtime) struct WorkerPolicy {
     /// How long the worker must stay ready before it counts as up.
     pub(in crate::runtime) settle: Duration,
     pub(in crate::runtime) restart: spec::Restart,
+    /// The statuses that count as success, in addition to code 0.
+    pub(in crate::runtime) success: Vec<spec::Status>,
 }
 
 impl Default for WorkerPolicy {
@@ -117,6 +119,7 @@ impl Default for WorkerPolicy {
             within: None,
             settle: Duration::ZERO,
             restart: spec::Restart::Permanent,
+            success: Vec::new(),
         }
     }
 }
@@ -372,8 +375,15 @@ impl WorkerTable {
 
                 let within = worker.ready.within;
                 let settle = worker.ready.settle;
-                let policy =
-                    WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
+                let success = worker.ends.success.clone();
+                let policy = WorkerPolicy {
+                    limit,
+                    shutdown,
+                    within,
+                    settle,
+                    restart: child.restart,
+                    success,
+                };
                 entry.policy = share(policy, neighbours);
             }
         }

@@ -14,7 +14,7 @@
 //! | `Serving` | an exit or a stop request |
 //! | `StopCommand` | the stop command, if there is one |
 //! | `Signalled` | the main process to exit; `stop.wait` and `stop.input` delay its stop signal |
-//! | `AwaitingCleanup` | the main process to be reaped and its cgroup to be empty |
+//! | `AwaitingCleanup` | the main process to be reaped and its cgroup to be empty; the rest of a one-shot may finish first |
 //! | `AfterStopHook(n)` | each `after_stop` hook in turn |
 //! | `KillingLeftovers` | the processes that the hooks left behind to be killed |
 //! | `Closing` | nothing; it sends the final event to the dispatcher, exactly once |

@@ -161,8 +161,9 @@ pub fn worker(
         && kills_leftovers
         && plan.unit.is_none()
     {
+        let when = if plan.awaits_process_group() { "some time after" } else { "as soon as" };
         let message = format!(
-            "{program} goes into the background, where it is killed as soon as the main process of {} exits; without cgroups, it may instead keep running unsupervised",
+            "{program} goes into the background, where it is killed {when} the main process of {} exits; without cgroups, it may instead keep running unsupervised",
             plan.path
         );
         report.warning(span, message).hint(format!("run it in the foreground: {instead}"));

@@ -69,6 +69,7 @@ fn every_deviation_has_a_row_and_a_test() {
         "working-directory",
         "not-inherited",
         "harden-extras",
+        "run-ends-early",
     ];
     for name in Deviation::ALL.iter().map(|deviation| deviation.name()) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
@@ -546,6 +547,19 @@ fn deviation_leftovers_asked() {
         script(text, "stop = { kill = \"group\" }\nshutdown = \"5m\"\nrestart = \"temporary\"");
     let mut bed = start_with_deviation(Deviation::LeftoversAsked, "t/a", &tree);
     bed.wait("[ -e /run/asked ]");
+}
+
+#[test]
+fn a_timer_reports_that_it_does_not_wait_for_the_process_group() {
+    let bed = crate::support::bed::Bed::new();
+    for (keys, is_reported) in [("", true), ("stop.kill = 'process'", false)] {
+        let job = "id = 'a'\nkind = 'oneshot'\nschedule = 'daily'\ncommand = 'true'";
+        bed.write("t.toml", &format!("id = 't'\n[[child]]\n{job}\n{keys}\n"));
+
+        let report = bed.client_ok(&["units", "generate", "t.toml", "--json", "--mode=native"]);
+
+        assert_eq!(report.contains("\"run-ends-early\""), is_reported, "{report}");
+    }
 }
 
 #[test]

@@ -83,13 +83,13 @@ fn kill_helpers(table: &Table, path: &Arc<str>, generation: u64) {
 }
 
 /// Returns the PIDs of the probes, hooks and `exec` commands of a generation. Each leads a session.
-fn running_helpers(table: &Table, path: &Arc<str>, generation: u64) -> Vec<i32> {
+pub(super) fn running_helpers(table: &Table, path: &Arc<str>, generation: u64) -> Vec<i32> {
     let slots = table.helper_slots(path, generation, SlotState::Running);
     slots.into_iter().map(|slot| table.slots[slot as usize].pid).collect()
 }
 
 /// Returns the processes that the service itself has left, as opposed to its running `helpers`.
-fn own_processes(left: &ProcessSet, helpers: &[i32]) -> Vec<i32> {
+pub(super) fn own_processes(left: &ProcessSet, helpers: &[i32]) -> Vec<i32> {
     let mut pids = match left {
         ProcessSet::Group(group) => group.all_processes(),
         ProcessSet::ProcessTree(tree) => tree.members(),

@@ -146,7 +146,9 @@ impl WorkerState {
             worker.spare_mount_daemons(true);
         }
 
-        if adoption.leftovers_signalled {
+        // Without a stop, only the end of a one-shot's wait signals the remaining processes.
+        let is_run_cut = adoption.leftovers_signalled && !adoption.is_stopping();
+        if adoption.leftovers_signalled && !is_run_cut {
             os.resume_stop_of_leftovers(path, generation.0);
         } else if adoption.is_stopping() {
             worker.include_leftovers_in_stop();
@@ -183,6 +185,9 @@ impl WorkerState {
                 worker.lock().rare().stop_waited = waited.unwrap_or_default();
             }
             (_, None) => {}
+        }
+        if is_run_cut && plan.oneshot {
+            worker.note_killed_process_group();
         }
         worker
     }

@@ -166,6 +166,10 @@ impl WorkerState {
                 worker.report(WorkerEvent::Crashed { pid, signal });
             }
 
+            if let ProcessEvent::Exited(status) = event {
+                worker.await_rest_of_run(command::to_engine_exit(status));
+            }
+
             worker.update(|progress| {
                 let before = std::mem::replace(&mut progress.main, MainProcess::NotLaunched);
                 progress.main = match (event, before) {

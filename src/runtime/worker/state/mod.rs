@@ -11,6 +11,7 @@
 //! * `credentials` installs and removes its credentials.
 //! * `mounts` holds its start back until its file systems are mounted, and frees them for an
 //!   unmount.
+//! * `rest_of_run` waits for the other processes of a one-shot.
 //! * `step_files` reads the environment files that a one-shot has written.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
@@ -29,6 +30,7 @@ mod launch;
 mod limits;
 mod listener;
 mod mounts;
+mod rest_of_run;
 mod step_files;
 mod steps;
 mod task;
@@ -44,6 +46,7 @@ use arc_swap::ArcSwap;
 use ractor::{ActorId, ActorRef, ActorRuntime};
 use tokio::net::unix::pipe;
 use tokio::task::AbortHandle;
+use woodward_engine::spec::Status;
 use woodward_engine::{Exit, FoundState, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
@@ -103,6 +106,8 @@ pub(in crate::runtime) struct Child {
     pub(in crate::runtime) plan: WorkerRef,
     /// The timeout of the `after_stop` hooks after an unrequested exit, or `None` for no limit.
     pub(in crate::runtime) shutdown: Option<Duration>,
+    /// The statuses that count as success, in addition to code 0.
+    success: Box<[Status]>,
     /// The stream that captures its output, if the output is captured.
     pub(in crate::runtime) stream: Option<Stream>,
 }
@@ -112,9 +117,10 @@ impl Child {
         path: Arc<str>,
         plan: WorkerRef,
         shutdown: Option<Duration>,
+        success: &[Status],
         stream: Option<Stream>,
     ) -> Child {
-        Child { path, plan, shutdown, stream }
+        Child { path, plan, shutdown, success: success.into(), stream }
     }
 
     /// Returns the program for the `first` start or for a restart. It is built on demand to save
@@ -222,6 +228,8 @@ struct Rare {
     probe_start: Option<ProbeStart>,
 
     // The stop.
+    /// Whether the main process of a one-shot has succeeded, and its process group still works.
+    awaits_process_group: bool,
     /// Until this time, internal hooks are protected from a kill. See
     /// [`crate::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
@@ -611,8 +619,9 @@ impl WorkerState {
     pub(in crate::runtime) fn is_at_work(&self) -> bool {
         let is_running = self.pid().is_some() || self.is_task();
         let progress = self.lock();
+        let is_finishing = progress.rare.as_ref().is_some_and(|rare| rare.awaits_process_group);
 
-        is_running
+        (is_running || is_finishing)
             && progress.goal == Goal::Run
             && (progress.step == Step::Serving || self.child.plan.oneshot)
     }

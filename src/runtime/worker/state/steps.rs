@@ -297,11 +297,14 @@ impl WorkerState {
     /// Makes sure that the stop reaches an application whose launcher exits without passing the
     /// signal on.
     pub(super) fn include_leftovers_in_stop(&self) {
-        let plan = self.plan();
-        if !plan.signals_leftovers() {
-            return;
+        if self.plan().signals_leftovers() {
+            self.signal_leftovers();
         }
+    }
 
+    /// Gives the processes that the main process leaves the stop signal, instead of killing them.
+    pub(super) fn signal_leftovers(&self) {
+        let plan = self.plan();
         let inbox = self.context.inbox.clone();
         let generation = self.generation;
         let on_sent = move || {

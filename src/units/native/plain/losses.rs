@@ -131,6 +131,7 @@ const COMMON: &[(&str, &str)] = &[
         "SIGPIPE is ignored, an OOM kill of any process stops its service, and the timeouts, task limit and log rate that the tree does not set are systemd's",
     ),
     ("fewer-alerts", "plain units send no alerts"),
+    ("run-ends-early", "nothing waits for the rest of the process group of a job or one-shot"),
     (
         "failed-after-stop",
         "a service that exits with an error when it is stopped, such as 143, is marked as failed",
@@ -335,6 +336,7 @@ fn of_process(worker: &WorkerPlan, options: &Options) -> Vec<(&'static str, bool
         ("file-wins", files.any(|file| file.there && !file.plain || !file.overridden.is_empty())),
         ("no-dev-stdout", matches!(service::with_pipes(worker, options), Cow::Owned(_))),
         ("socket-starts", !worker.listen.is_empty() && !worker.lazy),
+        ("run-ends-early", worker.awaits_process_group()),
         ("hook-rules", !worker.after_stop.is_empty() || worker.stop.command.is_some()),
     ]
 }
