@@ -54,7 +54,7 @@ fn a_simulation_shows_causes_and_effects_on_a_virtual_clock() {
     10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in
                       1m
     10.103  c         restarts together with b
-    10.103  c         asked to stop: SIGTERM, timeout 5s
+    10.103  c         asked to stop: SIGTERM, timeout 1m30s
     10.123  c         ended: exit 0; no processes left
     10.124  b         started
     10.224  b         ready: \"up\"
@@ -63,9 +63,9 @@ fn a_simulation_shows_causes_and_effects_on_a_virtual_clock() {
     10.324  b         ended: SIGKILL, not sent by woodward
     10.324  b         limit exceeded: t gives up, the tree stops
     10.324  t         stopping: shutdown
-    10.324  c         asked to stop: SIGTERM, timeout 5s
+    10.324  c         asked to stop: SIGTERM, timeout 1m30s
     10.344  c         ended: exit 0; no processes left
-    10.344  a         asked to stop: SIGTERM, timeout 5s
+    10.344  a         asked to stop: SIGTERM, timeout 1m30s
     10.364  a         ended: exit 0; no processes left
     10.364  t         ended: shutdown
     10.364  t         tree ended: it gave up
@@ -83,7 +83,7 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
      0.001  t         1 of 1 up
     10.001  t         asked to stop
     10.001  t         stopping: shutdown
-    10.001  web       asked to stop: SIGTERM, timeout 5s
+    10.001  web       asked to stop: SIGTERM, timeout 1m30s
     10.021  web       ended: exit 0; no processes left
     10.021  t         ended: shutdown
     10.021  t         tree ended: stopped on request";
@@ -170,7 +170,7 @@ wave  child                 ready when             within  a crash restarts
    3  c                     executed                       itself
 restart limit for any child: exceeded immediately by 2 crashes in a row; never
   exceeded if crashes are more than 1m apart
-stop: in reverse order, at most 15s (c 5s, b 5s, a 5s)";
+stop: in reverse order, at most 4m30s (c 1m30s, b 1m30s, a 1m30s)";
     check(&["plan", "tests/cli/three.toml"], 0, expected);
 }
 
@@ -193,7 +193,7 @@ restart limit for db: exceeded after 6s of repeated crashes; never exceeded if
 restart limit for bus, api, migrate, web: exceeded after 30s of repeated
   crashes; never exceeded if crashes are more than 2m apart
 not counted while a dependency is down: exits of api, jobs, web
-stop: in reverse order, at most 30s (web 5s, api 5s, db 20s)";
+stop: in reverse order, at most 30s (jobs 3m, bus 1m30s)";
     check(&["plan", "tests/cli/graph.toml"], 0, expected);
 }
 
@@ -205,7 +205,7 @@ t/b
   command    [\"sleep\", \"2\"]                              tests/cli/three.toml:15
   ready.log  \"up\"                                        tests/cli/three.toml:16
   defaults: kind = \"service\", console = false, restart = \"permanent\",
-    significant = false, enabled = true, autostart = true, shutdown = \"5s\",
+    significant = false, enabled = true, autostart = true, shutdown = \"90s\",
     backoff.immediate = 1, backoff.first = \"2s\", backoff.factor = 2, backoff.max
     = \"30s\", backoff.jitter = \"10%\", essential = false, stdin = \"null\",
     pass_environment = true, output = \"auto\", stderr = \"joined\", log_overflow =
