@@ -116,7 +116,7 @@ pub(super) async fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
     found: &[Found],
-    environment_warnings: &mut Vec<String>,
+    takeover_warnings: &mut Vec<String>,
 ) -> Result<InitialTrees, Failure> {
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
@@ -128,12 +128,15 @@ pub(super) async fn load_initial_trees(
     if let Some(earlier) = &mut earlier
         && (running || earlier.is_ours())
     {
-        *environment_warnings = resume_environment(earlier, args, found, had_earlier_defaults);
+        *takeover_warnings = resume_environment(earlier, args, found, had_earlier_defaults);
     }
     if let Some(applied) = &earlier
         && applied.is_ours()
     {
         let (plans, _) = load_applied_trees(applied)?;
+        if had_earlier_defaults {
+            takeover_warnings.extend(warn_about_oneshots(&plans));
+        }
         let mut applied = applied.clone();
         if applied.start_command().is_none() {
             applied = applied.started_by(start_command(args, settings));
@@ -155,6 +158,9 @@ pub(super) async fn load_initial_trees(
         && earlier.was_started_by(&command, args.trees.at.as_deref())
         && let Ok((plans, _)) = load_applied_trees(earlier)
     {
+        if had_earlier_defaults {
+            takeover_warnings.extend(warn_about_oneshots(&plans));
+        }
         let applied = earlier.clone().taken_over().started_by(command);
         if applied.differs_from_disk() {
             print_stderr(
@@ -318,8 +324,26 @@ fn resume_environment(
     warnings
 }
 
-/// Records the warnings of [`resume_environment`], so that `run -d` can repeat them.
-pub(super) fn record_environment_warnings(record: &Record, warnings: Vec<String>) {
+/// Prints and returns a warning about the one-shots that 0.10 would have retried. An operator would
+/// otherwise notice the change only at the next boot.
+fn warn_about_oneshots(plans: &[Plan]) -> Option<String> {
+    let paths: Vec<String> = plans.iter().flat_map(Plan::oneshots_without_retries).collect();
+    if paths.is_empty() {
+        return None;
+    }
+
+    let text = format!(
+        "these one-shots are no longer retried after a failure: {}; if one is safe to run again, \
+         write restart = \"transient\" in its table and apply that",
+        paths.join(", ")
+    );
+    print_stderr(format_args!("warning: {text}"));
+    Some(text)
+}
+
+/// Records what has changed for the services that this daemon has taken over, so that `run -d` and
+/// `upgrade` can repeat it.
+pub(super) fn record_takeover_warnings(record: &Record, warnings: Vec<String>) {
     for text in warnings {
         record.fact(notice("", text).with_part(Notice { environment: true, ..Notice::default() }));
         record.flush_events();

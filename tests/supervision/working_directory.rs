@@ -164,6 +164,28 @@ fn an_upgrade_that_would_move_a_service_fails_until_its_directory_is_written() {
 }
 
 #[test]
+fn an_upgrade_names_the_oneshots_that_are_no_longer_retried_once() {
+    let oneshot =
+        |id: &str| format!("[[child]]\nid = '{id}'\nkind = 'oneshot'\ncommand = 'true'\n");
+    let bed = Bed::up(&format!(
+        "{SLEEPER}{}{}restart = 'transient'\n",
+        oneshot("once"),
+        oneshot("again")
+    ));
+    let upgrade = || {
+        let output = bed.client(&["upgrade"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+
+    pretend_earlier_defaults(&bed);
+    let text = upgrade();
+    assert!(text.contains("no longer retried after a failure: t/once; "), "{text}");
+    assert!(!upgrade().contains("no longer retried"));
+    bed.stop();
+}
+
+#[test]
 fn an_upgrade_sees_through_a_link_to_the_directory_of_woodward() {
     let bed = Bed::new();
     bed.write("t.toml", &format!("{SLEEPER}[[child]]\nid = 'b'\ncommand = 'true'\nautostart = false\nworking_directory = 'later'\n"));

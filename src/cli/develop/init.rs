@@ -149,9 +149,9 @@ order = "dependencies"   # services start in parallel, except as `after` require
 
 # These keys apply to every service.
 [defaults]
-{directory}# A service that crashes more than 5 times in 10 minutes is parked: it stays down while
-# the others keep running, and is started again after 5 minutes.
-limit = {{ intensity = 5, period = "10m", retry_after = "5m" }}
+{directory}# A service that keeps crashing is parked while the others keep running. It is started
+# again after this time, or after a minute without this line.
+limit = {{ retry_after = "5m" }}
 
 [[child]]
 id      = "app"

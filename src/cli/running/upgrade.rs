@@ -122,7 +122,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             "{trees}: woodward {before} replaced by {after}, daemon pid {}\n",
             daemon.pid
         ));
-        print_environment_warnings(&client, endpoint, began);
+        print_takeover_warnings(&client, endpoint, began);
     }
 
     // A daemon that does not respond was not upgraded.
@@ -132,8 +132,9 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Repeats what the new daemon has logged about variables that services no longer get.
-fn print_environment_warnings(client: &Client, endpoint: &Endpoint, since: u64) {
+/// Repeats what the new daemon has logged about variables that services no longer get, and about
+/// one-shots that are no longer retried.
+fn print_takeover_warnings(client: &Client, endpoint: &Endpoint, since: u64) {
     let events = client.call(endpoint, routes::events("")).unwrap_or_default();
     for event in events.iter().filter(|it| it.at >= since && it.part::<Notice<'_>>().environment) {
         print_stderr(format_args!("warning: {}", printable(&event.text)));

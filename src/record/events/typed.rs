@@ -172,7 +172,7 @@ parts! {
         older_variables: Option<&'a str>,
         /// Whether the readiness probe of the service has reached another process.
         port_taken: bool,
-        /// Whether a new keeper has another environment than the run that it has taken over.
+        /// Whether services that were taken over get another environment or other defaults.
         environment: bool,
     }
 

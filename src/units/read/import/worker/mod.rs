@@ -311,10 +311,13 @@ impl<'s> ServiceImporter<'s> {
         self.import_exit_statuses(service, restart_type);
 
         if follows {
-            self.set(
-                "limit",
-                table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]),
-            );
+            // Even this limit would repeat a one-shot whose dependency is to blame for its failure.
+            if !oneshot {
+                self.set(
+                    "limit",
+                    table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]),
+                );
+            }
             let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
             self.ledger.notes.push(text.to_owned());
         }
