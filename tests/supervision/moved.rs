@@ -39,6 +39,8 @@ fn an_apply_from_a_second_checkout_is_refused_if_it_would_move_a_service() {
     let pid = bed.pid("t/a");
 
     for (keys, key) in [
+        ("", "working_directory"),
+        ("working_directory = 'data'", "working_directory"),
         ("working_directory = '${dir}/data'", "working_directory"),
         ("working_directory = '/'\ndirectories = ['${dir}/data']", "directories"),
         ("working_directory = '/'\nenvironment.URL = 'sqlite://${dir}/a.db'", "environment.URL"),
@@ -104,7 +106,7 @@ fn a_rollback_may_move_a_service_and_says_so() {
     bed.write("new copy/t.toml", &tree("working_directory = '/'"));
     bed.client_ok(&["apply", "new copy/t.toml"]);
 
-    let note = format!("t/a from / to {}/live/data", bed.path().display());
+    let note = format!("t/a moves from / to {}/live/data", bed.path().display());
     for args in [&["rollback", "--dry-run"][..], &["rollback"]] {
         let text = bed.client_ok(args);
         assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(&note), "{text}");

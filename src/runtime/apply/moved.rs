@@ -1,6 +1,7 @@
 //! Keeps an apply from moving services to another directory, and says when going back does.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::proposal::source_of;
@@ -8,16 +9,23 @@ use super::{Batch, Proposal, Purpose};
 use crate::plan::{Plan, WorkerPlan};
 use crate::runtime::changes::{Refusal, notice};
 use crate::tree;
+use crate::util::input;
 use crate::util::secrets::hide;
 use crate::util::values::list_first;
 
 /// A note names at most this many services.
 const MAX_NAMED: usize = 5;
 
-fn directory_of(worker: &WorkerPlan) -> String {
-    match &worker.working_directory {
+/// Describes how the working directory of a service changes, if it does.
+fn describe_move(old: &WorkerPlan, new: &WorkerPlan) -> Option<String> {
+    let name = |directory: &Option<PathBuf>| match directory {
         Some(directory) => directory.display().to_string(),
-        None => "that of woodward".to_owned(),
+        None => "the directory of woodward".to_owned(),
+    };
+    match (&old.working_directory, &new.working_directory) {
+        (from, to) if from == to => None,
+        (Some(from), Some(to)) if input::is_same_file(from, to) => None,
+        (from, to) => Some(format!("{} moves from {} to {}", new.path, name(from), name(to))),
     }
 }
 
@@ -37,7 +45,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Names the services that a rollback or an undo gives another working directory.
+    /// Names the services that a rollback or an undo gives another working directory. It blocks on
+    /// the file system.
     pub(super) fn announce_moves(&mut self, running: &[Arc<Plan>]) {
         for Proposal { plan, .. } in self.proposals.iter().filter(|it| it.purpose == Purpose::Undo)
         {
@@ -47,14 +56,11 @@ impl Batch {
             let old: HashMap<&str, &WorkerPlan> =
                 old.workers.iter().map(|it| (&*it.path, it)).collect();
 
-            let describe = |new: &WorkerPlan| {
-                let [from, to] = [*old.get(&*new.path)?, new].map(directory_of);
-                (from != to).then(|| format!("{} from {from} to {to}", new.path))
-            };
+            let describe = |new: &WorkerPlan| describe_move(old.get(&*new.path)?, new);
             let moves: Vec<String> = plan.workers.iter().filter_map(describe).collect();
             if !moves.is_empty() {
                 let text = format!(
-                    "going back changes the working directory of {}",
+                    "going back changes working directories: {}",
                     list_first(&moves, MAX_NAMED)
                 );
                 self.announcements.push(notice(&plan.tree.id, hide(&plan.secrets, &text)));

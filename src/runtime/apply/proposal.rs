@@ -2,7 +2,7 @@
 //! tree.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,7 +24,6 @@ use crate::tree::{self, Files, Options, TreeKeys};
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
-use crate::util::sort::CollectMap;
 
 /// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]
@@ -230,35 +229,9 @@ pub(super) fn restore(
             source.id
         ))
     })?;
-    let warnings = moves_to_default_directory(&plan, running);
     let proposal =
         Proposal::new(applied.with_step_files(plan), source.clone(), options, keys, Purpose::Undo);
-    Ok(Proposal { overrides, warnings, ..proposal }.with_old_keys(applied, running))
-}
-
-/// Describes each service that a restored `plan` moves because it has no `working_directory`. A
-/// revision of 0.10 may never have run in the directory that is the default now.
-fn moves_to_default_directory(plan: &Plan, running: &[Arc<Plan>]) -> Vec<String> {
-    let written: BTreeMap<&str, &PathBuf> = running
-        .iter()
-        .flat_map(|old| &old.workers)
-        .filter_map(|old| Some((old.path.as_str(), old.written_directory()?)))
-        .collect_map();
-
-    let mut warnings = Vec::new();
-    for worker in plan.workers.iter().filter(|worker| worker.has_default_directory) {
-        if let (Some(from), Some(to)) = (written.get(&*worker.path), &worker.working_directory)
-            && !input::is_same_file(from, to)
-        {
-            warnings.push(format!(
-                "{} moves from {} to {}, because this revision has no `working_directory` for it",
-                worker.path,
-                from.display(),
-                to.display()
-            ));
-        }
-    }
-    warnings
+    Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
 }
 
 /// Returns the proposal that adds or removes groups of a `supervisord.conf`.
