@@ -80,10 +80,12 @@ impl ServiceUser {
             };
 
             // In a directory such as `/tmp`, only the two owners can replace a file.
-            let is_protected = is_sticky(&directory.metadata)
-                && ![directory.metadata.uid(), found.metadata.uid()].contains(&self.account.0);
-            if can_create && !is_protected {
+            let owns = |file: &Handle| file.metadata.uid() == self.account.0;
+            if can_create && (!is_sticky(&directory.metadata) || owns(&directory)) {
                 return Ok(Some(Opening::Change(reached)));
+            }
+            if can_create && owns(&found) {
+                return Ok(Some(Opening::Change(next)));
             }
 
             if found.metadata.is_symlink() {
