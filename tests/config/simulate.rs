@@ -54,7 +54,7 @@ fn a_simulation_shows_causes_and_effects_on_a_virtual_clock() {
     10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in
                       1m
     10.103  c         restarts together with b
-    10.103  c         asked to stop: SIGTERM, timeout 1m30s
+    10.103  c         asked to stop: SIGTERM, timeout 1m 30s
     10.123  c         ended: exit 0; no processes left
     10.124  b         started
     10.224  b         ready: \"up\"
@@ -63,9 +63,9 @@ fn a_simulation_shows_causes_and_effects_on_a_virtual_clock() {
     10.324  b         ended: SIGKILL, not sent by woodward
     10.324  b         limit exceeded: t gives up, the tree stops
     10.324  t         stopping: shutdown
-    10.324  c         asked to stop: SIGTERM, timeout 1m30s
+    10.324  c         asked to stop: SIGTERM, timeout 1m 30s
     10.344  c         ended: exit 0; no processes left
-    10.344  a         asked to stop: SIGTERM, timeout 1m30s
+    10.344  a         asked to stop: SIGTERM, timeout 1m 30s
     10.364  a         ended: exit 0; no processes left
     10.364  t         ended: shutdown
     10.364  t         tree ended: it gave up
@@ -83,7 +83,7 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
      0.001  t         1 of 1 up
     10.001  t         asked to stop
     10.001  t         stopping: shutdown
-    10.001  web       asked to stop: SIGTERM, timeout 1m30s
+    10.001  web       asked to stop: SIGTERM, timeout 1m 30s
     10.021  web       ended: exit 0; no processes left
     10.021  t         ended: shutdown
     10.021  t         tree ended: stopped on request";

@@ -112,6 +112,29 @@ fn an_unmount_fails_while_the_disk_is_busy_or_its_device_is_in_use() {
 }
 
 #[test]
+fn an_unfinished_unmount_fails_the_stop_of_the_pacemaker_agent() {
+    let share = Share::new("noauto");
+    let bed = Bed::new();
+    let tree = bed.write("t.toml", &share.fill(&format!("id = 't'\n{DISK}")));
+    let agent = |action: &str, timeout: &str| {
+        let mut command = bed.command();
+        command.args(["ocf", action]).env("OCF_RESKEY_tree", &tree).env_remove("WOODWARD_SOCKET");
+        command.env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join("run"));
+        command.env("WOODWARD_STATE_DIRECTORY", bed.path().join("state"));
+        command.env("OCF_RESKEY_CRM_meta_timeout", timeout).output().unwrap()
+    };
+    let start = agent("start", "600000");
+    assert!(start.status.success(), "{start:?}");
+    let _busy = File::open(share.join("share")).unwrap();
+
+    let stop = agent("stop", "24000");
+
+    let errors = String::from_utf8_lossy(&stop.stderr);
+    assert_eq!(stop.status.code(), Some(1), "{stop:?}");
+    assert!(errors.contains("ocf-exit-reason:cannot unmount"), "{errors}");
+}
+
+#[test]
 fn a_missing_disk_is_not_up_although_mount_succeeds() {
     let share = Share::new("noauto");
     share.sh("echo /dev/woodward-absent ROOT/share ext4 noauto,nofail >fstab");

@@ -3,7 +3,7 @@
 
 use crate::support::bed::Bed;
 
-const LONG: &str = "asked to stop: SIGTERM, timeout 1m30s";
+const LONG: &str = "asked to stop: SIGTERM, timeout 1m 30s";
 const SHORT: &str = "asked to stop: SIGTERM, timeout 5s";
 
 fn sleeper(id: &str, keys: &str) -> String {
