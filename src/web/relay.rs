@@ -6,9 +6,10 @@
 //! user (`by=`).
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::access::{Refusal, refused};
@@ -55,6 +56,9 @@ const fn get(address: &'static str, params: &'static [&'static str]) -> Route {
 const fn post(address: &'static str, params: &'static [&'static str], role: Role) -> Route {
     Route { method: Method::POST, address, params, role }
 }
+
+/// The content type of a command's progress, which has one JSON value in each line.
+const STEPS: &str = "application/x-ndjson";
 
 /// The parameters of `set`. `save` is not allowed, because it writes to the tree's files.
 const SET_PARAMS: &[&str] = &[
@@ -227,7 +231,10 @@ async fn forward_to_first(
         match client::open(method.clone(), &endpoint.socket, uri).await {
             Ok(answer) => {
                 let kind = answer.headers().get(header::CONTENT_TYPE).cloned();
-                let body = Body::new(answer.into_body());
+                let mut body = Body::new(answer.into_body());
+                if *method == Method::POST && kind.as_ref().is_some_and(|kind| kind == STEPS) {
+                    body = strip_source_lines_in_steps(body);
+                }
                 return Ok(match kind {
                     Some(kind) => ([(header::CONTENT_TYPE, kind)], body).into_response(),
                     None => body.into_response(),
@@ -350,15 +357,41 @@ pub fn error_response(problem: ApiError) -> Refusal {
     refused(status, strip_source_lines(problem))
 }
 
+fn strip_source_lines(problem: ApiError) -> ApiError {
+    ApiError { error: without_source_lines(&problem.error), ..problem }
+}
+
+/// Strips the error of a command that fails after its response has begun.
+fn strip_source_lines_in_steps(steps: Body) -> Body {
+    let mut pending: Vec<u8> = Vec::new();
+    Body::new(steps.map_frame(move |frame| {
+        frame.map_data(|data: Bytes| {
+            pending.extend_from_slice(&data);
+            let end = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+            let whole: Vec<u8> = pending.drain(..end).collect();
+            let lines = whole.split_inclusive(|byte| *byte == b'\n');
+            Bytes::from(lines.flat_map(strip_source_lines_in_step).collect::<Vec<u8>>())
+        })
+    }))
+}
+
+fn strip_source_lines_in_step(line: &[u8]) -> Vec<u8> {
+    let mut step: Value = serde_json::from_slice(line).unwrap_or_default();
+    let Some(Value::String(error)) = step.pointer_mut("/problem/error") else {
+        return line.to_vec();
+    };
+    *error = without_source_lines(error);
+    format!("{step}\n").into_bytes()
+}
+
 /// Removes the quoted source lines from a tree file error, because they may contain secrets. The
 /// location is kept.
-fn strip_source_lines(problem: ApiError) -> ApiError {
-    let is_line = |line: &&str| {
+fn without_source_lines(error: &str) -> String {
+    let is_source = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());
         rest.trim_start().starts_with('|')
     };
-    let error: Vec<&str> = problem.error.lines().filter(|line| !is_line(line)).collect();
-    ApiError { error: error.join("\n"), ..problem }
+    error.lines().filter(|line| !is_source(line)).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

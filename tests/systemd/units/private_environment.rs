@@ -19,8 +19,7 @@ pass_environment = ["KEY"]
 const WRITE_FILE: &str =
     "printf 'LICENCE=hush-file\\nURL=other\\n' >/run/site.env; chmod 600 /run/site.env";
 const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
-const VARIABLES: &str =
-    r"tr '\0' '\n' </proc/$(pgrep -x sleep)/environ | grep -E '^(KEY|URL|SITE|COLOUR)=' | sort";
+const VARIABLES: &str = r"tr '\0' '\n' </proc/$(pgrep -u games -x sleep)/environ | grep -E '^(KEY|URL|SITE|COLOUR)=' | sort";
 
 fn expected(key: &str) -> String {
     format!("COLOUR=red\nKEY={key}\nSITE=hush-file\nURL=amqp://mq/{key}")
@@ -38,20 +37,20 @@ fn check_life_cycle(mode: &str) {
     let key = r#"hush 100% "a\b" $c"#;
     let mut bed =
         Bed::with_tree(WRITE_FILE, TREE, &format!("--mode {mode} --now --env 'KEY={key}'"));
-    bed.wait("pgrep -x sleep");
+    bed.wait("pgrep -u games -x sleep");
     assert_eq!(bed.sh(VARIABLES), expected(key));
     assert_eq!(leaked(&mut bed), "");
     assert_eq!(bed.sh("stat -c %a /etc/systemd/system/t*.service | sort -u"), "644");
 
-    let pid = bed.sh("pgrep -x sleep");
+    let pid = bed.sh("pgrep -u games -x sleep");
     bed.sh("touch /etc/systemd/system/*.woodward.env; woodward units apply /proof/t.toml");
-    assert_eq!(bed.sh("pgrep -x sleep"), pid, "nothing has changed");
+    assert_eq!(bed.sh("pgrep -u games -x sleep"), pid, "nothing has changed");
 
     let diff = bed
         .sh_unchecked("woodward units diff /proof/t.toml -o /etc/systemd/system --env KEY=hush-2");
     assert!(diff.contains("the private variables differ") && !diff.contains("hush"), "{diff}");
     bed.sh("woodward units apply /proof/t.toml --env KEY=hush-2");
-    bed.wait("pgrep -x sleep");
+    bed.wait("pgrep -u games -x sleep");
     assert_eq!(bed.sh(VARIABLES), expected("hush-2"));
     assert_eq!(leaked(&mut bed), "");
 
@@ -77,7 +76,7 @@ fn exported_and_packaged_units_bring_their_private_file() {
 
     bed.sh("woodward units generate /proof/t.toml --plain --env KEY=hush-1 -o /run/out
         cp /run/out/* /run/systemd/system; systemctl daemon-reload; systemctl start t.target");
-    bed.wait("pgrep -x sleep");
+    bed.wait("pgrep -u games -x sleep");
     assert_eq!(bed.sh(VARIABLES), expected("hush-1"));
     assert_eq!(bed.sh_unchecked(&format!("{AS_NOBODY} grep -rs hush /run/out")), "");
     bed.sh("systemctl stop 't.*' 't-*'; cd /run/out; for file in *; do rm \"/run/systemd/system/$file\"; done");
@@ -88,9 +87,9 @@ fn exported_and_packaged_units_bring_their_private_file() {
             file=$(woodward units package /proof/t.toml --deb --mode native --env KEY={key} --package-version {version} | tail -n 1)
             dpkg --force-depends -i $file 2>&1"
         ));
-        bed.wait("pgrep -x sleep");
+        bed.wait("pgrep -u games -x sleep");
         assert_eq!(bed.sh(VARIABLES), expected(key));
-        bed.sh("pgrep -x sleep")
+        bed.sh("pgrep -u games -x sleep")
     };
     let pid = install(&mut bed, 1, "hush-2");
     assert_eq!(install(&mut bed, 2, "hush-2"), pid, "nothing has changed");
