@@ -116,7 +116,7 @@ fn a_rollback_refuses_output_that_was_not_rebuilt() {
 #[test]
 fn the_hint_of_a_refused_way_back_starts_the_files_on_disk() {
     for command in ["rollback t", "rollback t --to 1 -m broken", "apply --undo"] {
-        let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
+        let site = Site::start(INIT, &format!("{WEB}files = ['src']"));
         site.sh("echo 'src/a-*' >>.git/info/exclude; for n in $(seq 120); do touch src/a-$n; done");
         site.deploy("v2", 0);
         let text = site.expect(command, 1);
