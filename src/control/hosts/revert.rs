@@ -159,18 +159,24 @@ fn kept_files(
 }
 
 /// Fails if the daemon would refuse an exact rollback after the files have been restored, because
-/// files have appeared on this host since the last copy.
-fn check_exact(destination: &Destination, revert: &Revert) -> Result<(), ApiError> {
-    let revisions = stored_files(&destination.run, &revert.tree);
+/// this host has files of its own among them.
+fn check_exact(
+    installation: &Installation,
+    running: &Recorded,
+    revert: &Revert,
+) -> Result<(), ApiError> {
+    let revisions = stored_files(&installation.run, &revert.tree);
     let Some((number, target)) = revert.to.and_then(|to| revisions.get_key_value(&to)) else {
         return Ok(());
     };
-    let (_, running) = destination.applied.named_files(&revert.tree).unwrap_or_default();
 
     let mut remaining = target.named.changed(&target.source.file, &running.left_out());
-    for path in &mut remaining {
-        let deployed = running.files(&path.root).unwrap_or_default();
-        path.files.retain(|file| file.before.is_none() && !deployed.contains_key(&file.name));
+    for ChangedPath { root, files } in &mut remaining {
+        let deployed = running.files(root).unwrap_or_default();
+        let stays = |name: &PathBuf| {
+            !deployed.contains_key(name) || installation.named.is_foreign(&root.join(name))
+        };
+        files.retain(|file| file.before.is_none() && stays(&file.name));
     }
     remaining.retain(|path| !path.files.is_empty());
     if remaining.is_empty() {
@@ -185,11 +191,12 @@ fn check_exact(destination: &Destination, revert: &Revert) -> Result<(), ApiErro
 pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
     let Some(destination) = destination else { return Ok(Vec::new()) };
+    let (_, running) = destination.applied.named_files(&revert.tree).unwrap_or_default();
+    let Some((installation, _)) = restore(destination, revert)? else { return Ok(Vec::new()) };
     if revert.is_exact {
-        check_exact(&destination, revert)?;
+        check_exact(&installation, &running, revert)?;
     }
-    let restored = restore(destination, revert)?;
-    Ok(restored.map(|(installation, _)| installation.named.describe()).unwrap_or_default())
+    Ok(installation.named.describe())
 }
 
 /// The file of a tree that is about to be removed.

@@ -273,6 +273,13 @@ impl Replacements {
         ))
     }
 
+    /// Returns whether a file below a named path stays because it belongs to this host.
+    pub(in crate::control::hosts) fn is_foreign(&self, file: &Path) -> bool {
+        self.0.iter().any(|(replacement, _)| {
+            file.strip_prefix(&replacement.named).is_ok_and(|it| replacement.foreign.contains(it))
+        })
+    }
+
     /// Plans the steps.
     pub(in crate::control::hosts) fn plan(
         mut all: Vec<Replacement>,
