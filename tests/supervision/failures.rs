@@ -126,8 +126,8 @@ fn the_problem_of_a_failed_oneshot_names_a_predecessor_without_a_probe() {
     let bed = Bed::started(&failing_migration("", ""));
 
     bed.wait("the problem", |bed| {
-        let problems = bed.client(&["problems"]).stdout;
-        let words: Vec<&str> = str::from_utf8(&problems).unwrap().split_whitespace().collect();
+        let status = bed.client(&["status"]).stdout;
+        let words: Vec<&str> = str::from_utf8(&status).unwrap().split_whitespace().collect();
         words.join(" ").contains("t/db has no `ready` probe")
     });
     bed.stop();
@@ -141,11 +141,7 @@ fn a_failed_oneshot_ends_an_init_at_once() {
 
     assert_eq!(bed.wait_for_exit().code(), Some(1), "{}", bed.output());
     assert_eq!(bed.read("runs"), "run\n");
-    assert!(
-        bed.output().lines().last().is_some_and(|it| it.contains("migrate")),
-        "{}",
-        bed.output()
-    );
+    assert!(bed.output().contains("t tree ended: it gave up"), "{}", bed.output());
 }
 
 #[test]

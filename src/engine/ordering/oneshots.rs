@@ -21,7 +21,8 @@ impl Engine {
         let node = self.node_of(child_index);
         let must_wait = !child.summary.plain
             && child.worker().is_some_and(|worker| worker.oneshot && !worker.job)
-            && child.history.trial != Trial::AlreadyRun
+            // Before the swap, skipping the run would release the services of the previous plan.
+            && (child.history.trial != Trial::AlreadyRun || self.awaits_swap(node.path))
             && node.sup.strategy == Strategy::OneForOne
             && node.sup.contains_failures
             && !node.by_dependencies()

@@ -224,7 +224,7 @@ impl Engine {
     }
 
     /// Returns whether a supervisor at or above this path has yet to swap its plans.
-    fn awaits_swap(&self, path: PathId) -> bool {
+    pub(crate) fn awaits_swap(&self, path: PathId) -> bool {
         let is_due = |node_index: NodeIndex| {
             let node = &self.nodes[node_index];
             node.pending_swap().is_some()
