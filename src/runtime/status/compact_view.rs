@@ -13,7 +13,7 @@ use woodward_engine::{Exit, Time};
 use crate::record::analysis::condition::{self, Count, Input};
 use crate::record::format::{exit, is_within, parent, rfc3339};
 use crate::record::state::ChildState;
-use crate::record::view::{Kind, Limit, Row, State, View};
+use crate::record::view::{Exhausted, Kind, Limit, Row, State, View};
 use crate::runtime::plans::path_index::{PathIndex, Paths};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
@@ -41,6 +41,10 @@ pub(in crate::runtime) enum CompactRow {
     Full(Arc<ChildState>),
 }
 
+/// The unused default limit of a service, which most rows of a large tree have.
+pub(in crate::runtime) const USUAL_LIMIT: Limit =
+    Limit { used: 0, intensity: 5, period: 600, exhausted: Some(Exhausted::Park) };
+
 /// A row whose other fields all have their default values.
 #[derive(Clone)]
 pub(in crate::runtime) struct PlainRow {
@@ -51,7 +55,9 @@ pub(in crate::runtime) struct PlainRow {
     pub(in crate::runtime) entered: PackedTime,
     pub(in crate::runtime) generation: u64,
     pub(in crate::runtime) pid: Option<NonZero<i32>>,
-    pub(in crate::runtime) restarts: u32,
+    pub(in crate::runtime) restarts: u16,
+    /// Whether its limit is [`USUAL_LIMIT`]. Otherwise it has none.
+    pub(in crate::runtime) has_usual_limit: bool,
     pub(in crate::runtime) exit: Option<Exit>,
     pub(in crate::runtime) kind: Kind,
     pub(in crate::runtime) state: State,
@@ -262,7 +268,7 @@ impl CompactRow {
 
     pub(in crate::runtime) fn limit(&self) -> Option<Limit> {
         match self {
-            CompactRow::Plain(_) => None,
+            CompactRow::Plain(row) => row.has_usual_limit.then_some(USUAL_LIMIT),
             CompactRow::Full(row) => row.limit,
         }
     }
@@ -310,7 +316,7 @@ impl PlainRow {
             state: self.state,
             pid: self.pid.map(NonZero::get),
             generation: self.generation,
-            restarts: self.restarts,
+            restarts: self.restarts.into(),
             since: rfc3339(self.since),
             reason: None,
             held: None,
@@ -319,7 +325,7 @@ impl PlainRow {
             strategy: None,
             order: None,
             after: Vec::new(),
-            limit: None,
+            limit: self.has_usual_limit.then_some(USUAL_LIMIT),
             waits_for: None,
             dropped_lines: 0,
             status_text: None,
@@ -344,6 +350,7 @@ mod tests {
             generation: 3,
             pid,
             restarts: 0,
+            has_usual_limit: false,
             exit: None,
             kind,
             state,

@@ -7,7 +7,7 @@ use woodward_engine::view::{self, Hold};
 use woodward_engine::{Engine, Exit, Reason, spec};
 
 use super::annotations::{Annotation, Annotations};
-use super::compact_view::{CompactRow, PlainRow};
+use super::compact_view::{CompactRow, PlainRow, USUAL_LIMIT};
 use crate::plan::external::External;
 use crate::record::events::fact::{probe, strategy};
 use crate::record::events::typed::CauseAndIntent;
@@ -146,14 +146,22 @@ impl Annotations {
         let is_listening =
             state == State::Up && running.pid.is_none() && worker.is_some_and(|it| it.plan.lazy);
 
+        let limit = budget.map(|budget| Limit {
+            used: row.used,
+            intensity: budget.intensity,
+            period: budget.period,
+            exhausted: Some(exhausted(budget.exhausted)),
+        });
+
         if let Some(worker) = worker
+            && let Ok(restarts) = u16::try_from(row.restarts)
             && row.hold.is_none()
             && row.next.is_none()
             && !row.manual
             && !is_listening
             && !row.stopped_by_hand
             && waits_for.is_none()
-            && budget.is_none()
+            && limit.is_none_or(|limit| limit == USUAL_LIMIT)
             && after.is_empty()
             && annotation.is_none_or(|annotation| annotation.cause.is_none())
             && stopped_for.is_none()
@@ -166,7 +174,8 @@ impl Annotations {
                 entered: row.since.into(),
                 generation: row.generation.0,
                 pid: running.pid.and_then(NonZero::new),
-                restarts: row.restarts,
+                restarts,
+                has_usual_limit: limit.is_some(),
                 exit: row.exit,
                 kind,
                 state,
@@ -234,12 +243,7 @@ impl Annotations {
             order: budget
                 .filter(|budget| budget.by_dependencies)
                 .map(|_| "dependencies".to_owned()),
-            limit: budget.map(|budget| Limit {
-                used: row.used,
-                intensity: budget.intensity,
-                period: budget.period,
-                exhausted: Some(exhausted(budget.exhausted)),
-            }),
+            limit,
             waits_for,
             dropped_lines: running.dropped,
             status_text: running.status,
