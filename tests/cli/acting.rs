@@ -36,7 +36,7 @@ fn restart_also_restarts_the_restart_group_unless_only_is_given() {
     );
     bed.wait_until_up();
     assert!(bed.generation("t/pair/second") > second);
-    assert_eq!(bed.row("t/pair")["limit"]["used"], 0);
+    assert_eq!(bed.row("t/pair/first")["limit"]["used"], 0);
     let (first, second) = (bed.generation("t/pair/first"), bed.generation("t/pair/second"));
     let text = check(&bed, &["restart", "--only", "first"], 0, &["t/pair/first is up"]);
     assert!(!text.contains("second"), "{text}");

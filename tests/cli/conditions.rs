@@ -68,8 +68,9 @@ fn a_tree_that_gave_up_differs_from_a_stopped_tree_and_names_the_cause() {
 #[test]
 fn a_tree_that_gave_up_stays_failed_after_its_daemon_has_exited() {
     let tree = r#"
-id    = "t"
-order = "dependencies"
+id        = "t"
+order     = "dependencies"
+intensity = 5
 
 [[child]]
 id      = "db"

@@ -49,11 +49,11 @@ fn plan_describes_a_large_restart_group_instead_of_listing_it() {
     ] {
         let text = unwrapped(&run("plan FILE", &tree, 0));
         assert_eq!(text.matches(description).count(), SIZE - 30, "{text:.2000}");
-        assert!(text.contains("w397 executed w397, w398, w399 "), "{text:.2000}");
+        assert!(text.contains("w397 executed w397, w398, w399; then parks"), "{text:.2000}");
     }
 
     let unlinked = unwrapped(&run("plan FILE", &chain(SIZE, &["after"]), 0));
-    assert_eq!(unlinked.matches("executed itself ").count(), SIZE);
+    assert_eq!(unlinked.matches("executed itself; ").count(), SIZE);
     assert!(!unlinked.contains("itself and"));
 }
 
@@ -98,7 +98,7 @@ fn plan_as_json_lists_whole_groups_up_to_its_limit() {
             && refusal.contains("leave out --json")
     );
     assert_eq!(
-        unwrapped(&run("plan FILE", &tree(10_001), 0)).matches("executed all ").count(),
+        unwrapped(&run("plan FILE", &tree(10_001), 0)).matches("executed all; ").count(),
         10_001
     );
 }

@@ -91,12 +91,12 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
 }
 
 #[test]
-fn a_hanging_start_gives_up_after_six_tries() {
+fn a_hanging_start_is_parked_after_six_tries() {
     let output =
         woodward(&["simulate", "tests/cli/one.toml", "--fault", "web=hangs_in_start*always"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("the tree gave up"), "{text}");
-    assert_eq!(text.matches("start failed: not ready within 1m").count(), 5, "{text}");
+    let (first_cycle, _) = text.split_once("parked, next retry in 1m").expect("it is parked");
+    assert_eq!(first_cycle.matches("start failed: not ready within 1m").count(), 5, "{text}");
 }
 
 #[test]
@@ -181,17 +181,18 @@ g: rest_for_one, restart limit 5 in 10m, then exit
 wave  child                 ready when             within  a crash restarts
    1  db                    executed                       db, api, web; then
                                                            parks
-   1  bus                   executed                       bus, api, web, jobs
-   2  api                   executed                       api, web
+   1  bus                   executed                       bus, api, web, jobs;
+                                                           then parks
+   2  api                   executed                       api, web; then parks
    2  jobs                  one_for_all, 5 in 10m          then parks
-      1 migrate             completed                  1m  itself; stops queue
+      1 migrate             completed                  1m  nothing; it parks
       2 queue               executed                       nothing
-   3  web                   tcp …:80, 1s               1m  itself
+   3  web                   tcp …:80, 1s               1m  itself; then parks
    -  cache                 left out: enabled = false
 restart limit for db: exceeded after 6s of repeated crashes; never exceeded if
   crashes are more than 20s apart
-restart limit for bus, api, migrate, web: exceeded after 30s of repeated
-  crashes; never exceeded if crashes are more than 2m apart
+restart limit for bus, api, web: exceeded after 30s of repeated crashes; never
+  exceeded if crashes are more than 2m apart
 not counted while a dependency is down: exits of api, jobs, web
 stop: in reverse order, at most 30s (jobs 3m, bus 1m30s)";
     check(&["plan", "tests/cli/graph.toml"], 0, expected);

@@ -9,8 +9,9 @@ use crate::support::daemon::kill_the_daemon;
 /// Six workers exit when they lose their queue. The queue becomes ready only while the file
 /// `closed` does not exist.
 const STACK: &str = r#"
-id    = "t"
-order = "dependencies"
+id        = "t"
+order     = "dependencies"
+intensity = 5
 
 [[child]]
 id      = "db"
@@ -121,7 +122,7 @@ fn a_failed_manual_restart_parks_the_service_and_shows_its_last_lines() {
         kill_the_daemon(&bed);
         assert_eq!(bed.state("t/ioc"), "parked");
     }
-    assert_eq!((bed.pid("t/other"), &bed.row("t")["limit"]["used"]), (other, &json!(0)));
+    assert_eq!((bed.pid("t/other"), &bed.row("t/ioc")["limit"]["used"]), (other, &json!(0)));
 
     // The failure is not that of a deploy, so an apply neither retries the service nor fails.
     bed.write("tree.toml", &IOCS.replace("command = \"sleep 1000\"", "command = \"sleep 1001\""));
@@ -166,7 +167,7 @@ fn why_shows_the_output_of_the_starts_that_failed() {
 fn plan_and_simulate_show_that_dependents_are_not_counted() {
     let bed = Bed::new();
     bed.write("t.toml", STACK);
-    bed.write("otp.toml", &format!("semantics = \"otp\"{STACK}"));
+    bed.write("otp.toml", &STACK.replace("intensity = 5", "semantics = \"otp\""));
     let uncounted = "not counted while a dependency is down: exits of worker0, worker1";
     assert!(bed.client_ok(&["plan", "t.toml"]).contains(uncounted));
     assert!(!bed.client_ok(&["plan", "otp.toml"]).contains(uncounted));

@@ -505,7 +505,7 @@ fn a_restart_for_a_failed_check_is_not_blamed_on_a_dependency_that_is_back() {
         "restart",
         "after = ['lamp']\nbefore_start = 'rm -f ${dir}/server.hangs'",
     );
-    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{lamp}{server}"));
+    let bed = Bed::up(&format!("id = 't'\nintensity = 5\norder = 'dependencies'\n{lamp}{server}"));
     let pid = bed.pid("t/server");
 
     bed.client_ok(&["restart", "lamp"]);

@@ -118,7 +118,7 @@ fn a_stopped_sibling_in_optional_after_neither_delays_nor_excuses_a_restart() {
     take_trail(&bed);
     kill(archiver, libc::SIGKILL);
     bed.wait("the restart", |bed| bed.read("trail").contains("+archiver"));
-    assert_eq!(bed.row("t/clients")["limit"]["used"], 1);
+    assert_eq!(bed.row("t/clients/archiver")["limit"]["used"], 1);
     bed.stop();
 }
 

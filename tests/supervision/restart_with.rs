@@ -119,7 +119,7 @@ fn a_service_that_was_stopped_or_had_exited_normally_stays_down() {
 #[test]
 fn why_does_not_promise_that_a_child_survives_the_supervisor_that_it_restarts_with() {
     let bed = Bed::up(
-        "id = 't'\norder = 'dependencies'\nchild = [
+        "id = 't'\nintensity = 5\norder = 'dependencies'\nchild = [
            { id = 'logging', child = [{ id = 'channel', command = 'sleep 1000' }] },
            { id = 'bystander', command = 'sleep 1000' },
            { id = 'client', command = 'sleep 1000', after = ['logging'], restart_with = ['logging'] }]",

@@ -58,7 +58,9 @@ pub fn crash_effects(supervisor: &Supervisor) -> impl Fn(usize) -> CrashEffect +
 
 fn is_restarted(child: &Child) -> bool {
     match &child.kind {
-        Kind::Worker(worker) => child.restart != Restart::Temporary && !worker.job,
+        Kind::Worker(worker) => {
+            child.restart != Restart::Temporary && !worker.job && !worker.runs_once()
+        }
         // A supervisor that gives up exits with `shutdown`, which is a normal reason.
         Kind::Supervisor(_) => child.restart == Restart::Permanent,
     }
