@@ -119,6 +119,19 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
 }
 
 #[test]
+fn a_cache_among_restored_code_is_not_the_failed_release() {
+    let bed = start(TREE);
+    sh(&bed, "echo page >1/api/cache; echo new >1/api/code");
+    apply(&bed, &[], 0);
+
+    sh(&bed, ": >1/api/code");
+    bed.client_ok(&["rollback", "--exact=false"]);
+    let revisions = bed.client_ok(&["revisions", "--json"]);
+    assert!(!revisions.contains("still on disk"), "{revisions}");
+    bed.stop();
+}
+
+#[test]
 fn a_rollback_is_refused_if_the_release_has_only_added_a_file() {
     let bed = start(&TREE.replace("; date +%N >dist/build-id", ""));
     deploy(&bed, "v2", 0);

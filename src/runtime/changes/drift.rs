@@ -1,7 +1,7 @@
 //! Answers how the disk differs from a revision. Rollbacks, starts, notes and problems all ask
 //! here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +101,14 @@ impl Drift {
                 && theirs.has_same_links(&path.root) == Some(true)
             {
                 return Some(path.clone());
+            }
+
+            // If a file that it had changed is back, the code has been restored, and what still has
+            // its contents is a cache.
+            let differing: HashSet<&PathBuf> = path.files.iter().map(|it| &it.name).collect();
+            let its_changes = theirs.changed_since(&self.recorded, &path.root)?.files;
+            if its_changes.iter().any(|it| it.before.is_some() && !differing.contains(&it.name)) {
+                return None;
             }
 
             let files = theirs.files(&path.root)?;
