@@ -74,10 +74,10 @@ container = { engine = "ENGINE", image = "localhost/small", network = "none", ke
 "#;
 
 fn a_rebuild_that_changes_nothing_keeps_the_files(mut host: Host) {
-    // Each import has another time of creation, and so another ID.
+    // Each import has another message in its history, and so another ID.
     let build = |host: &Host, variable: &str| {
         host.sh(&format!(
-            "$RUNTIME import -c 'ENV PATH=/bin' -c 'ENV {variable}' root.tar localhost/small >&2
+            "$RUNTIME import -m $(date +%s%N) -c 'ENV PATH=/bin' -c 'ENV {variable}' root.tar localhost/small >&2
              $RUNTIME image inspect --format '{{{{.Id}}}}' localhost/small"
         ))
     };

@@ -90,7 +90,7 @@ fn a_relative_include_outside_the_directory_moves_with_the_checkout() {
     for checkout in ["one", "two"] {
         fs::create_dir_all(bed.path().join(checkout).join("deploy")).expect("a directory");
         bed.write(&format!("{checkout}/app.toml"), &tree("working_directory = '${dir}'"));
-        let root = "id = 'site'\n[[child]]\ninclude = '../app.toml'\n";
+        let root = "id = 'site'\n[[child]]\nid = 't'\ninclude = '../app.toml'\n";
         bed.write(&format!("{checkout}/deploy/site.toml"), root);
     }
     bed.run(&["one/deploy/site.toml"]);
