@@ -38,6 +38,7 @@ pub fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
 /// that became workers.
 pub fn import(
     graph: &UnitGraph,
+    manager: &super::Manager,
     members: &[usize],
     imported: &mut Imported,
 ) -> Option<(Node, Vec<usize>)> {
@@ -53,7 +54,9 @@ pub fn import(
         by_path.into_iter().partition(|(_, at)| is_anchor(graph, *at));
     let workers: Vec<(String, usize)> = workers.into_iter().collect();
     let root = anchors.keys().find(|path| !path.contains('/'))?.clone();
-    let tree = Tree { graph, members, anchors, workers };
+    // A generated unit relies on none of the manager's defaults.
+    let manager = super::Manager { read_file: manager.read_file, ..super::Manager::default() };
+    let tree = Tree { graph, manager, members, anchors, workers };
     let mut node = tree.node(&root, imported);
     node.comments.push(
         "Converted by `woodward units import` from units that woodward generated.".to_owned(),
@@ -64,6 +67,7 @@ pub fn import(
 
 struct Tree<'s> {
     graph: &'s UnitGraph,
+    manager: super::Manager,
     members: &'s [usize],
     anchors: BTreeMap<String, usize>,
     workers: Vec<(String, usize)>,
@@ -230,8 +234,8 @@ impl Tree<'_> {
     }
 
     fn worker(&self, path: &str, at: usize, imported: &mut Imported) -> Node {
-        let manager = super::Manager::default();
-        let reader = ServiceImporter::new(self.graph, &manager, at, self.members, true, false);
+        let reader = ServiceImporter::new(self.graph, &self.manager, at, self.members, true, false);
+        imported.has_copied_values |= reader.has_copied_values;
         let mut node = Node { id: ChildPath::new(path).id().to_owned(), ..Node::default() };
         node.comments = reader.ledger.left.iter().map(super::Left::comment).collect();
         node.comments.extend(reader.ledger.comments.iter().map(|text| format!("note: {text}")));
