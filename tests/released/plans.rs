@@ -15,6 +15,17 @@ use crate::support::bed::repository;
 /// The types that get a line of their own.
 const ROWS: [&str; 4] = ["Plan", "Child", "WorkerPlan", "SupervisorPlan"];
 
+/// The defaults whose change the changelog announces, each with what the release had instead.
+const CHANGED_DEFAULTS: [(&str, &str); 3] = [
+    (" shutdown=90s", " shutdown=5s"),
+    (
+        " kind.limit=Some kind.limit.intensity=5 kind.limit.period=600 kind.limit.exhausted=Park \
+         kind.limit.retry_after=Some kind.limit.retry_after=60s",
+        "",
+    ),
+    (" working_directory=Some working_directory=\"<here>/tests/released/43b82684/trees\"", ""),
+];
+
 #[test]
 fn released_tree_files_still_produce_the_same_plan() {
     let options = Options {
@@ -50,8 +61,9 @@ fn released_tree_files_still_produce_the_same_plan() {
 
             if recording().is_some() {
                 write(&stored, &today);
-            } else if let Some(difference) = first_difference(&read(&stored), &today) {
-                broken.push(format!("{}: {difference}", file.display()));
+            } else {
+                let found = differences(&read(&stored), &today);
+                broken.extend(found.iter().map(|row| format!("{}: {row}", file.display())));
             }
         }
         if recording().is_some() {
@@ -120,9 +132,19 @@ fn project(plan: &Plan, mut is_chosen: impl FnMut(String) -> bool) -> String {
     rows.join("\n") + "\n"
 }
 
-fn first_difference(released: &str, today: &str) -> Option<String> {
-    let mut pairs = released.split('\n').zip(today.split('\n'));
-    let (released, today) = pairs.find(|(released, today)| released != today)?;
-
-    Some(format!("\n  released: {released}\n  today:    {today}"))
+/// Returns the rows that differ in more than the `CHANGED_DEFAULTS`.
+fn differences(released: &str, today: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (released, today) in released.split('\n').zip(today.split('\n')) {
+        let mut today = today.to_owned();
+        for (new, old) in CHANGED_DEFAULTS {
+            if !released.contains(new) {
+                today = today.replace(new, old);
+            }
+        }
+        if today != released {
+            found.push(format!("\n  released: {released}\n  today:    {today}"));
+        }
+    }
+    found
 }
