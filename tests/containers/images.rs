@@ -86,13 +86,20 @@ fn a_rebuild_that_changes_nothing_keeps_the_files(mut host: Host) {
     host.start(COUNTER);
     host.bed.wait_until_up();
 
-    for starts in ["starts xx.", "starts xxx."] {
-        assert_ne!(build(&host, "A=1"), first);
-        let report = host.bed.client_ok(&["apply"]);
-        assert!(!report.contains("another local image"), "{report}");
-        host.bed.client_ok(&["restart", "t/kept"]);
-        host.wait_for_output(starts);
+    assert_ne!(build(&host, "A=1"), first);
+    host.bed.client_ok(&["restart", "t/kept"]);
+    host.wait_for_output("starts xx.");
+
+    // Docker's containerd store deletes the earlier image, so that only a label describes it.
+    host.bed.client_ok(&["stop", "t/kept"]);
+    if host.runtime == "docker" {
+        host.sh(&format!("docker rmi --force {first}"));
     }
+    host.bed.client_ok(&["start", "t/kept"]);
+    host.wait_for_output("starts xxx.");
+    build(&host, "A=1");
+    let report = host.bed.client_ok(&["apply"]);
+    assert!(!report.contains("another local image"), "{report}");
 
     build(&host, "A=2");
     host.bed.client_ok(&["restart", "t/kept"]);

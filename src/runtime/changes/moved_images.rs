@@ -250,7 +250,8 @@ impl Handle {
         known: &mut Images,
     ) -> Option<Option<(String, String)>> {
         if !known.contains_key(name) {
-            let fields = format!("{{{{.Id}}}} {IMAGE_CONTENTS}");
+            // With `.Id`, docker would print the configuration in another order than for the label.
+            let fields = format!("{{{{.ID}}}} {IMAGE_CONTENTS}");
             let line = self.inspect(container, "image", &fields, &[name]).await?.pop();
             let found = line.as_deref().and_then(|line| line.split_once(' '));
             let found = found.map(|(id, contents)| (id.to_owned(), contents_digest(contents)));
