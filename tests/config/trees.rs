@@ -385,3 +385,19 @@ fn no_input_panics() {
         }
     }
 }
+
+/// A container with `keep` loses its files if the arguments of its runtime change.
+#[test]
+fn writing_the_network_of_a_stored_revision_leaves_the_arguments_of_a_container_unchanged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("t.toml");
+    let command = |network: &str| {
+        let container = format!("{{ image = 'x', engine = 'podman', keep = true{network} }}");
+        fs::write(&file, format!("id = 't'\n[[child]]\nid = 'a'\ncontainer = {container}\n"))
+            .expect("a file");
+        tree::load(&file, &options()).expect("a stored revision loads").0.workers.remove(0).command
+    };
+
+    assert_eq!(command(""), command(", network = 'host'"));
+    assert_ne!(command(""), command(", network = 'none'"));
+}

@@ -77,11 +77,12 @@ async fn children_in_dependency_order_start_together() {
 }
 
 async fn a_service_runs_as_its_user_and_gets_its_stop_signal() {
-    let script = "trap 'exit 0' USR1; trap 'exit 1' TERM; echo $(id -un) $USER; while :; do sleep 1 & wait; done";
+    // Cargo sets `CARGO_MANIFEST_DIR` for this program, and another user must not inherit it.
+    let script = "trap 'exit 0' USR1; trap 'exit 1' TERM; echo $(id -un) $USER $OWN ${CARGO_MANIFEST_DIR:-withheld}; while :; do sleep 1 & wait; done";
     let service = Service::new("camera", ["sh", "-c", script]).working_directory("/");
-    let service = service.user("nobody").stop_signal(libc::SIGUSR1);
+    let service = service.env("OWN", "given").user("nobody").stop_signal(libc::SIGUSR1);
 
-    let ready = Probe::Log("nobody nobody".to_owned());
+    let ready = Probe::Log("nobody nobody given withheld".to_owned());
     finish(start(Supervisor::new("t").child(service.ready(ready, crate::wait::timeout()))).await)
         .await;
 }
