@@ -159,7 +159,7 @@ fn a_read_only_disk_is_read_and_reported() {
     bed.client_ok(&["stop", "--save", "motor"]);
     assert!(!bed.client(&["start", "job"]).status.success());
     bed.wait("the job's result to be on disk", |_| {
-        disk.succeeds("grep -qrs 'exit 3' disk/state/t/jobs")
+        disk.succeeds(r#"grep -qrs '"code":3' disk/state/t/jobs"#)
     });
     disk.power_off(&mut bed, "ro");
 

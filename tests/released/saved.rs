@@ -53,7 +53,8 @@ fn record(into: &Path, is_killed: bool) {
     assert!(!bed.client(&["start", "failing"]).status.success());
     bed.wait("the result of the job to be on disk", |bed| {
         let jobs = files(&bed.path().join("state/t/history/jobs"));
-        jobs.values().any(|file| fs::read_to_string(file).is_ok_and(|job| job.contains("exit 3")))
+        jobs.values()
+            .any(|file| fs::read_to_string(file).is_ok_and(|job| job.contains(r#""code":3"#)))
     });
     end_and_pack(&mut bed, is_killed, into);
 }

@@ -244,7 +244,7 @@ fn the_history_of_a_tree_is_found_after_another_tree_has_become_the_first() {
             .flatten()
             .flatten();
         files.filter(|file| file.path().extension().is_some_and(|end| end == "json")).any(|file| {
-            std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains("exit 1"))
+            std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains(r#""code":1"#))
         })
     });
     shut_down(&mut bed);

@@ -52,8 +52,6 @@ fn children_share_the_condition_of_a_supervisor_that_is_down() {
     assert_eq!(tree(State::Stopped, "gave up: t/b: exit 1", ""), [Failed, Failed]);
     assert_eq!(tree(State::Stopped, "stopped by ana", "exit 1"), [Stopped, Stopped]);
     assert_eq!(tree(State::Backoff, "gave up: t/a: exit 1", "exit 1"), [Degraded, Starting]);
-    // This is how a daemon of an earlier release reports a tree that gave up.
-    assert_eq!(tree(State::Stopped, "shutdown", "exit 1, 2 times in 5s"), [Failed, Failed]);
 }
 
 #[test]
