@@ -111,10 +111,10 @@ fn the_next_child_waits_until_a_oneshot_has_succeeded() {
 }
 
 #[test]
-fn a_oneshot_that_fails_is_tried_again() {
+fn a_transient_oneshot_that_fails_is_tried_again() {
     let script = "echo try >> log; [ $(wc -l < log) -ge 3 ]";
     let text = format!(
-        "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", {script:?}]\nbackoff = {{ immediate = 9 }}\n"
+        "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", {script:?}]\nrestart = \"transient\"\nbackoff = {{ immediate = 9 }}\n"
     );
     let bed = Bed::up(&text);
     assert_eq!((lines(&bed).len(), bed.state("t/s")), (3, "done".to_owned()));
