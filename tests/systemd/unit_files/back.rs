@@ -90,7 +90,7 @@ fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut Str
     let names: Vec<&str> = list.iter().map(|child| &*child.id).collect();
     // A child that is never restarted, or has its own restart limit, does not count toward the
     // supervisor's.
-    let own = |child: &Child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some());
+    let own = |child: &Child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some() || worker.runs_once());
     let counts = list.iter().any(|child| child.restart != Restart::Temporary && !own(child));
     let limits =
         if counts { format!("{} in {}s", spec.intensity, spec.period) } else { "none".into() };
@@ -123,7 +123,10 @@ fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut Str
 }
 
 fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
-    let backoff = spec.backoff.as_ref().filter(|_| spec.restart != Restart::Temporary);
+    // Units never retry such a one-shot, so they have neither its backoff nor its limit.
+    let runs_once = matches!(&spec.kind, Kind::Worker(worker) if worker.runs_once());
+    let backoff =
+        spec.backoff.as_ref().filter(|_| spec.restart != Restart::Temporary && !runs_once);
     writeln!(out, "{path}: {:?}, {:?} significant, {backoff:?}", spec.restart, spec.significant)
         .expect("text");
     let worker = match &spec.kind {
@@ -151,7 +154,9 @@ fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
     writeln!(
         out,
         "  {:?} {shutdown} {ends:?} {:?} {:?}",
-        worker.oneshot, worker.limit, worker.essential
+        (worker.oneshot, runs_once),
+        worker.limit.as_ref().filter(|_| !runs_once),
+        worker.essential
     )
     .expect("text");
     writeln!(

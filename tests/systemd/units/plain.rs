@@ -124,7 +124,9 @@ fn the_guide_shows_a_real_unit() {
         ),
     );
     let units = |release| {
-        directory.client_ok(&["units", "generate", "--plain", "site.toml", "--systemd", release])
+        directory
+            .client_ok(&["units", "generate", "--plain", "site.toml", "--systemd", release])
+            .replace(&directory.path().display().to_string(), "/srv/site")
     };
 
     assert!(units("257").trim_end().ends_with(block("ini\n").trim_end()), "{}", units("257"));
@@ -176,8 +178,10 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
     };
 
     check("[failover]\nnodes = ['a', 'b']", &[], 78, "it is a failover group");
-    check("", &["--strict"], 78, "use --accept no-escalation\n");
-    check("", &["--strict", "--dry-run", "--accept=no-escalation"], 0, "no-escalation, accepted");
+    check("", &["--strict"], 78, "use --accept no-limit\n");
+    let keys = "intensity = 5";
+    check(keys, &["--strict"], 78, "use --accept no-escalation\n");
+    check(keys, &["--strict", "--dry-run", "--accept=no-escalation"], 0, "no-escalation, accepted");
     check("defaults.limit.exhausted = 'park'", &["--strict"], 0, "3 new");
     let keys = "defaults.limit.exhausted = 'park'\nshutdown = '1m'\ninitial_start = 'fail'";
     check(keys, &["--strict"], 0, "no-supervisor:");

@@ -33,7 +33,7 @@ const STRICT: &[(&str, &str)] = &[
     ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
     (
         "no-limit",
-        "a service that restarts with another, is lazy or has `retry_after` has no start limit, so a crash loop never fails its unit",
+        "a service that restarts with another, is lazy or would be retried after parking has no start limit, so a crash loop never fails its unit",
     ),
     (
         "stop-takes-along",

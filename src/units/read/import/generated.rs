@@ -249,8 +249,6 @@ impl Tree<'_> {
             node.lines.retain(|(key, _)| key != "restart" && key != "backoff");
         } else if let Some(limit) = self.limit(at) {
             node.set("limit", limit);
-        } else if is_oneshot {
-            node.set("restart", "\"transient\"");
         }
         let argv = self.argv(at);
         if let [_, ready, option, ..] = &argv[..]
