@@ -106,7 +106,7 @@ fn a_rollback_changes_no_host_until_the_operator_has_decided_about_files_and_pas
     operator
         .run(1, &["rollback", "-H", "a,b", "--exact=false"])
         .shows("older values of PASSWORD")
-        .shows("-H a,b --environment current");
+        .shows("add --environment current or --environment stored");
     assert_eq!(hosts.each_ref().map(release_of), [both("two"), both("two")]);
 
     operator.run(0, &["rollback", "-H", "a,b", "--exact=false", "--environment", "current"]);

@@ -81,8 +81,7 @@ impl<'a> Change<'a> {
         self.progress[host].note = Some(why.into());
     }
 
-    pub(super) fn fail(&mut self, host: usize, mut problem: ApiError) {
-        problem.hint = super::rollback::hint_to_decide(self.site, &problem).or(problem.hint);
+    pub(super) fn fail(&mut self, host: usize, problem: ApiError) {
         self.progress[host].problem.get_or_insert(problem);
     }
 
@@ -195,9 +194,8 @@ impl<'a> Change<'a> {
                     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 self.progress[number].done += done;
                 self.progress[number].is_running = false;
-                if let Some(problem) = problem {
-                    self.progress[number].problem = None;
-                    self.fail(number, problem);
+                if problem.is_some() {
+                    self.progress[number].problem = problem;
                     failed[number] = true;
                     first_failure.get_or_insert(number);
                 }

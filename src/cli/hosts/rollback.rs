@@ -192,11 +192,14 @@ fn is_exact(site: &Site) -> bool {
     !site.invocation.has("rollback") && site.invocation.values("exact").all(|it| it != "false")
 }
 
-/// Returns the hint for a host that has refused to go back until the operator decides. The host's
-/// own hint names a local command, which would not restore the files.
-pub(super) fn hint_to_decide(site: &Site, problem: &ApiError) -> Option<String> {
+/// Returns the hint for a host whose check has refused to go back, with the choices that the
+/// operator has not made yet. The host's own hint names a local command, which would not restore
+/// the files.
+pub(super) fn hint_after_check(site: &Site, problem: &ApiError) -> Option<String> {
     let invocation = &site.invocation;
-    if invocation.command != "rollback" && !invocation.has("undo") {
+    let is_rollback = invocation.command == "rollback";
+    let is_refusal = problem.code == Code::Failed.number() && problem.connection.is_none();
+    if !is_refusal || !is_rollback && !invocation.has("undo") {
         return None;
     }
 
@@ -208,17 +211,19 @@ pub(super) fn hint_to_decide(site: &Site, problem: &ApiError) -> Option<String> 
         format!("woodward {} -H {}", shell_quote(&words), site.selection)
     };
 
-    let hint = problem.hint.as_ref()?;
-    if hint.contains("to keep the current values") {
-        Some(format!(
-            "to keep the current values, run {} --environment current; to bring back the older values, use --environment stored",
-            repeated("environment")
-        ))
-    } else if hint.contains("--exact") {
-        Some(format!("if these files are only data, run {} --exact=false", repeated("exact")))
-    } else {
-        None
+    let mut choices = Vec::new();
+    if is_rollback && !invocation.has("environment") {
+        choices.push(
+            "if the revision has older values, add --environment current or --environment stored"
+                .to_owned(),
+        );
     }
+    if is_exact(site) {
+        let command = repeated("exact");
+        choices
+            .push(format!("if the files that differ are only data, run {command} --exact=false"));
+    }
+    (!choices.is_empty()).then(|| choices.join("; "))
 }
 
 fn steps(

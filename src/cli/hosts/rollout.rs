@@ -109,7 +109,10 @@ pub(super) async fn schedule(
             print_output(&hosts[number].name, &text, site.json);
         }
         match problem {
-            Some(problem) => change.fail(number, problem),
+            Some(mut problem) => {
+                problem.hint = super::rollback::hint_after_check(site, &problem).or(problem.hint);
+                change.fail(number, problem)
+            }
             None if site.invocation.has("dry-run") => {
                 change.skip(number, "the check passed; this is a dry run")
             }

@@ -83,10 +83,10 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
             "cannot read the command line: --to needs the number of a revision",
         ));
     }
+    // `exact` is always sent, because a daemon of release 0.10 has the opposite default.
     let mut route = routes::rollback(&tree)
         .flag("no_wait", args.no_wait)
         .flag("now", args.now)
-        // A daemon of release 0.10 has the opposite default.
         .with("exact", args.exact.unwrap_or(true))
         .optional("to", args.to.as_ref())
         .optional("text", args.message.as_ref())
