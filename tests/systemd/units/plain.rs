@@ -24,6 +24,7 @@ limit = { intensity = 2, period = "1h", exhausted = "park" }
 [[child]]
 id = "migrate"
 kind = "oneshot"
+restart = "transient"
 after = ["cache"]
 environment_file = "/srv/site/env"
 command = ["sh", "-c", "test -e /srv/site/fixed && redis-cli set item $ITEM && redis-cli get item >/srv/site/item"]
