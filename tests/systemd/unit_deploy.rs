@@ -149,7 +149,7 @@ fn a_failed_apply_prints_the_end_of_the_journal() {
 #[test]
 fn a_first_start_fails_until_its_cause_is_removed() {
     let parks = "limit = { intensity = 0, period = '1h', exhausted = 'park' }";
-    let gives_up = "backoff = false";
+    let gives_up = "backoff = false\nlimit.exhausted = 'escalate'";
 
     for (mode, keys) in [("supervised", parks), ("native", parks), ("native", gives_up)] {
         let host = Host::with(&format!("{TREE}{keys}"));

@@ -99,7 +99,7 @@ fn deviations_of_the_plan_are_reported_but_do_not_fail_strict() {
     let bed = crate::support::bed::Bed::new();
     let reported = |tree: &str, mode: &str| {
         bed.write("t.toml", tree);
-        let accept = "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked,stop-takes-along";
+        let accept = "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked,stop-takes-along,parking-does-not-last,parking-restarts-the-group";
         let args = [
             "units",
             "generate",
