@@ -53,7 +53,7 @@ fn the_warnings_of_check_are_shown_once() {
         &bed,
         &format!(
             "{}{}",
-            child("a", "sleep 1000 &", "kind = 'oneshot'"),
+            child("a", "true &", "kind = 'oneshot'"),
             child("b", "exec sleep 1000", "")
         ),
         0,

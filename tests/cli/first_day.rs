@@ -186,8 +186,13 @@ fn the_status_reason_describes_the_last_restart() {
 
 #[test]
 fn a_service_that_forks_into_the_background_is_reported() {
-    let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"sleep 1000 &\"]\n";
-    let bed = Bed::up(tree);
+    let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nrestart = \"transient\"\ncommand = [\"sh\", \"-c\", \"sleep 1000 &\"]\n\
+                [[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n";
+    let bed = Bed::started(tree);
+    bed.wait("its exit", |bed| {
+        String::from_utf8_lossy(&bed.client(&["status"]).stdout)
+            .contains("went into the background")
+    });
     check(
         &bed,
         &["why", "a"],
@@ -198,7 +203,6 @@ fn a_service_that_forks_into_the_background_is_reported() {
             "foreground",
         ],
     );
-    check(&bed, &["status"], 0, &["went into the background"]);
     let file = bed.path().join("tree.toml").display().to_string();
     check(&bed, &["check", &file], 0, &["sh goes into the background", "without the final &"]);
     bed.stop();
@@ -211,7 +215,10 @@ fn the_plan_of_a_large_tree_names_only_its_first_stops() {
     let plan = check(&bed, &["plan", "t.toml"], 0, &[]);
     let summary = plan.split_once("\nstop: ").expect("the plan has a summary of the stop").1;
     let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(summary.contains("(w99 5s, ") && summary.contains("w92 5s and 92 more)"), "{summary}");
+    assert!(
+        summary.contains("(w99 1m30s, ") && summary.contains("w92 1m30s and 92 more)"),
+        "{summary}"
+    );
 }
 
 #[test]
