@@ -69,6 +69,23 @@ fn a_supervised_unit_gets_values_that_no_other_user_can_read() {
 }
 
 #[test]
+fn the_generator_writes_the_private_file_beside_its_units() {
+    let mut bed = Bed::up();
+    let tree = TREE.replace("${env.KEY}", "shop").replace("pass_environment = [\"KEY\"]", "");
+    fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{tree}")).expect("it can be written");
+    bed.sh(WRITE_FILE);
+    bed.sh("install -D -m 644 -t /etc/woodward/trees /proof/t.toml
+        mkdir -p /etc/systemd/system-generators
+        ln -s /usr/bin/woodward /etc/systemd/system-generators/woodward-generator
+        systemctl daemon-reload; systemctl start t.service");
+
+    bed.wait("pgrep -u games -x sleep");
+    assert_eq!(bed.sh(VARIABLES), "COLOUR=red\nSITE=hush-file\nURL=amqp://mq/shop");
+    assert_eq!(bed.sh("stat -c %a /run/systemd/generator/t-*.woodward.env"), "600");
+    assert_eq!(leaked(&mut bed), "");
+}
+
+#[test]
 fn exported_and_packaged_units_bring_their_private_file() {
     let mut bed = Bed::up();
     fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{TREE}")).expect("it can be written");

@@ -128,7 +128,7 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
     let report = |keys: &str, variable: &str, flag: &str| {
         directory
             .write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
-        let accepted = "--accept=stop-does-not-last,start-reaches-below,parking-does-not-last,no-limit,no-parking";
+        let accepted = "--accept=stop-does-not-last,start-reaches-below,parking-does-not-last,no-limit,no-parking,time-per-command";
         let flags = ["--strict", accepted, variable, flag];
         let output = directory.client(
             &[&["units", "generate", "t.toml", "--systemd=252", "--dry-run"], &flags[..]].concat(),
