@@ -107,12 +107,11 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     assert_ne!(host.sh("pgrep -f 'woodward daemon'"), daemon, "the new program runs");
 
     // The next boot would fail as the trial does, so the installation must not look successful.
-    let output = host.sh(&format!(
-        "echo 'colour = 1' >/tmp/line; cp /etc/woodward/woodward.toml /tmp/settings
-         cat /tmp/line /tmp/settings >/etc/woodward/woodward.toml
-         if dpkg -i /packages/woodward_{NEWER}_*.deb 2>&1; then exit 1; fi
-         cp /tmp/settings /etc/woodward/woodward.toml; dpkg --configure woodward 2>&1"
-    ));
+    let output = host.sh(
+        "cp /etc/woodward/woodward.toml /tmp/settings; echo 'colour = 1' >/etc/woodward/woodward.toml
+         if /var/lib/dpkg/info/woodward.postinst configure 2>&1; then exit 1; fi
+         cp /tmp/settings /etc/woodward/woodward.toml",
+    );
     assert!(output.contains("cannot finish the installation"), "{output}");
     assert_eq!(host.sh("pgrep -x sleep"), service);
     host.sh("rm /etc/woodward/trees/t.toml; systemctl stop woodward");
