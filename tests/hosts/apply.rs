@@ -239,7 +239,7 @@ fn a_rollback_compares_hosts_by_digest() {
     let operator = Operator::new("both = [\"a\", \"b\"]");
     // A digest covers the file's path, which is the same on the hosts of a real site.
     let tree = "id = \"t\"\n[vars]\nrelease = \"v1\"\n[[child]]\nid = \"web\"\n\
-                command = [\"sh\", \"-c\", \"echo ${release} >served; exec sleep 1000\"]\n";
+                command = \"sleep 1000\"\nenvironment.SERVED = \"${release}\"\n";
     let file = operator.bed.write("t.toml", tree);
     let hosts = ["a", "b"].map(|name| {
         let mut host = Bed::new();
@@ -248,7 +248,12 @@ fn a_rollback_compares_hosts_by_digest() {
         operator.add(name, &host);
         host
     });
-    let served = || hosts.each_ref().map(|host| host.read("served").trim().to_owned());
+    let release_of = |host: &Bed| {
+        let variables = std::fs::read(format!("/proc/{}/environ", host.pid("t/web")));
+        let variables = String::from_utf8_lossy(&variables.expect("it runs")).into_owned();
+        variables.split('\0').find_map(|it| it.strip_prefix("SERVED=")).expect("set").to_owned()
+    };
+    let served = || hosts.each_ref().map(release_of);
     let deploy = |release: &str, hosts: &str| {
         operator.run(
             0,
