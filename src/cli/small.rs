@@ -211,7 +211,7 @@ fn check(args: Arguments) -> Result<Code, Failure> {
     let mut line = CommandLine::parse(args, &["var"], &["init"])?;
     let trees = trees(&mut line)?;
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
-    let (plans, warnings) = admit(files, &options(&trees), &[], &[])?;
+    let (plans, warnings) = admit(files, &options(&trees), &[], &|_, _| Vec::new())?;
     let services: usize = plans.iter().map(|plan| plan.workers.len()).sum();
     let output: String = warnings.iter().map(|warning| format!("{warning}\n")).collect();
     report::print(&format!("{output}{services} services, no errors\n"));

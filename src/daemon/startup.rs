@@ -15,7 +15,7 @@ use crate::os::Found;
 use crate::plan::{Plan, accounts, external};
 use crate::record::Record;
 use crate::record::events::typed::Notice;
-use crate::runtime::changes::notice;
+use crate::runtime::changes::{notice, stored_users};
 use crate::runtime::hosts::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::recovery::applied::{Applied, SETTINGS_FILE, Source, StartCommand};
 use crate::runtime::recovery::boot::NextStart;
@@ -84,7 +84,8 @@ fn check_files_on_disk(applied: &Applied, running: &[Plan]) -> Result<(), Failur
         let options = Options { vars: vars.clone(), ..applied.options() };
         let reading = tree::read_without_keys(file, &options);
         if reading.plan.is_some() {
-            let diagnostics = reading.admit(trees::pointer_to(file, &given), running).diagnostics;
+            let earlier = |id: &str| tree::running_users(running, id).unwrap_or_default();
+            let diagnostics = reading.admit(trees::pointer_to(file, &given), earlier).diagnostics;
             let refusals = diagnostics.iter().filter(|it| it.severity == Severity::Error);
             errors.extend(refusals.map(Diagnostic::to_string));
         }
@@ -226,7 +227,10 @@ async fn load_from_disk(
 
     let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
     let in_effect = taken_over.map(Applied::plans).unwrap_or_default();
-    let admitted = trees::admit(with_vars, &options, &args.trees.files, &in_effect);
+    let last_users = |file: &Path, id: &str| {
+        tree::running_users(&in_effect, id).unwrap_or_else(|| stored_users(&saved, file, id))
+    };
+    let admitted = trees::admit(with_vars, &options, &args.trees.files, &last_users);
     let (mut plans, mut warnings) = match admitted {
         Ok(read) => read,
         Err(mut failure) => {

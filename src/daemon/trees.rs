@@ -4,7 +4,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use crate::plan::failover::{self, Site};
-use crate::plan::{Plan, sockets, together};
+use crate::plan::{Plan, WorkerPlan, sockets, together};
 use crate::settings::{Refused, Settings};
 use crate::tree::syntax::head::follow_pointer;
 pub(crate) use crate::tree::syntax::head::{is_id, literal_tree_id};
@@ -58,14 +58,16 @@ pub(crate) fn read<'t>(
 }
 
 /// Like [`read`], for files on the disk that are about to take effect. `given` are the paths by
-/// which they were named, and `running` are the plans in effect.
+/// which they were named, and `earlier` returns the services of the last revision of a file and ID.
 pub(crate) fn admit<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
     given: &[PathBuf],
-    running: &[Plan],
+    earlier: &dyn Fn(&Path, &str) -> Vec<WorkerPlan>,
 ) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
-    read_with(files, options, &|file, reading| reading.admit(pointer_to(file, given), running))
+    read_with(files, options, &|file, reading| {
+        reading.admit(pointer_to(file, given), |id| earlier(file, id))
+    })
 }
 
 /// Returns the pointer file among `given` that stands for `file`, or else `file` itself.

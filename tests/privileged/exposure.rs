@@ -147,6 +147,32 @@ fn an_apply_counts_the_users_of_the_running_revision() {
 }
 
 #[test]
+fn a_run_counts_the_users_of_the_last_stored_revision() {
+    let bed = Bed::new();
+    // The stored revision lacks this file, so it has an error when it is read again.
+    bed.write("env", "A=1\n");
+    let mut bed = bed.start(&tree("user = 'nobody'\nenvironment_file = 'env'"));
+    bed.wait_until_up();
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+
+    let file = bed.path().join("tree.toml");
+    give(&file, NOBODY);
+    for (earlier_refusals, id) in ["id = 't'", "id = 'renamed'"].into_iter().enumerate() {
+        bed.write("tree.toml", &tree("").replace("id = 't'", id));
+        bed.run(&[&file]);
+        assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
+        let refusals = bed.output().matches("t/a runs as user nobody, which can change").count();
+        assert_eq!(refusals, earlier_refusals + 1, "{}", bed.output());
+    }
+
+    give(&file, 0);
+    let bed = bed.start(&tree(""));
+    bed.wait_until_up();
+    bed.stop();
+}
+
+#[test]
 fn a_container_needs_a_network_and_a_unix_socket_a_mode() {
     let bed = Bed::up(&tree(""));
     let container = |keys: &str| format!("container = {{ image = 'x', engine = 'podman'{keys} }}");

@@ -157,7 +157,7 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     } else {
         tree::read_with_tasks(file, options, false).0
     };
-    let tree::Reading { plan, diagnostics, .. } = reading.admit(file, []);
+    let tree::Reading { plan, diagnostics, .. } = reading.admit(file, |_| Vec::new());
     let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
 
     let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();

@@ -182,7 +182,9 @@ pub(super) fn rebind(
             // The new values may select a file that has not been read before.
             options = with(applied.options());
             (reading, keys) = tree::read_for_apply(&source.file, &options);
-            reading = reading.admit(&source.file, running.iter().map(Arc::as_ref));
+            reading = reading.admit(&source.file, |id| {
+                tree::running_users(running.iter().map(Arc::as_ref), id).unwrap_or_default()
+            });
         }
         let errors: String =
             reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
@@ -414,7 +416,10 @@ fn read_proposal(
     let options = applied.options();
     let options = Options { vars: all, files: options.files.hashing(Hashing::Strict), ..options };
     let (reading, keys) = tree::read_for_apply(&shown, &options);
-    let reading = reading.admit(given, running.iter().map(Arc::as_ref));
+    let reading = reading.admit(given, |id| {
+        tree::running_users(running.iter().map(Arc::as_ref), id)
+            .unwrap_or_else(|| crate::runtime::changes::stored_users(saved, file, id))
+    });
     let errors = reading
         .diagnostics
         .iter()

@@ -54,6 +54,7 @@ use crate::util::task::spawn;
 pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{RevisionEntry, stored_revisions};
+pub(crate) use store::stored_users;
 use machine::{
     Cause, Change, ChangeFault, ChangeInput, Configuration, Effect, Machine, Order, Origin, Phase,
     Role, Subject, Undo,

@@ -25,9 +25,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Machine, RevisionLedger};
+use crate::plan::WorkerPlan;
 use crate::runtime::durable::{self, Content, Data, Durable};
 #[cfg(feature = "full")]
 use crate::runtime::recovery::applied::Source;
+use crate::runtime::saved::Saved;
+use crate::tree::{self, Files, Options};
 use crate::util::atomic_file::{self, PRIVATE};
 #[cfg(feature = "full")]
 use crate::util::diagnostic::source::is_toml;
@@ -110,6 +113,31 @@ pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
     let machine = read_json::<RunFile<Machine>>(&run.join(MACHINE)).ok()?.machine;
     let mut revisions = machine.ledgers.get(tree)?.before(u64::MAX);
     revisions.find(|it| it.configuration.source.is_some()).map(|it| it.number)
+}
+
+/// Returns one service for each user of the last stored revision of a tree that is not running. It
+/// is found by its `file` as well, because a service that has changed that can also have changed
+/// the ID. It blocks on the file system.
+pub(crate) fn stored_users(saved: &Saved, file: &Path, id: &str) -> Vec<WorkerPlan> {
+    let Some(state) = saved.state_directory() else { return Vec::new() };
+    let last_snapshot = |directory: &PathBuf| -> Option<Snapshot> {
+        let ledger: RevisionLedger = read_json(&directory.join(INDEX)).ok()?;
+        let last = ledger.revisions.iter().rfind(|revision| revision.took_effect())?;
+        read_json(&snapshot_file(directory, &last.configuration.identity)).ok()
+    };
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let directories = input::list(&state.join(IN_STATE)).unwrap_or_default();
+
+    let mut users = Vec::new();
+    for Snapshot { source, seen, .. } in directories.iter().filter_map(last_snapshot) {
+        if source.id == id || source.file == file {
+            // The copy lacks its secrets, so it may have errors. Its users are known even so.
+            let files = Files::as_seen(seen);
+            let options = Options { vars: source.vars, files, ..Options::of_this_process() };
+            users.extend(tree::read_without_keys(&source.file, &options).admission.users);
+        }
+    }
+    users
 }
 
 /// Returns the directory in which the revisions of a tree or subtree are stored for the next boot.

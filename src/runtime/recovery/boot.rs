@@ -22,6 +22,7 @@ use crate::record::view::{Kind, Row, blank};
 use crate::runtime::Handle;
 use crate::runtime::apply::Applier;
 use crate::runtime::plans::set;
+use crate::runtime::changes::stored_users;
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::status::compact_view::CompactRow;
 use crate::tree::syntax::head;
@@ -206,7 +207,7 @@ impl<'a> NextStart<'a> {
         vars.retain(|(name, _)| !obsolete.contains(name) || is_saved_now(name));
 
         let reading = tree::read_without_keys(file, &Options { vars, ..options.clone() });
-        let loaded = reading.admit(installed, []).into_result();
+        let loaded = reading.admit(installed, |id| stored_users(self.saved, file, id)).into_result();
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {
             let first =
                 diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::plan::{Plan, WorkerPlan};
+use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::safe_path::{Opening, ServiceUser};
 use crate::tree::Reading;
 use crate::tree::syntax::decoded::DecodedTable;
@@ -22,6 +22,9 @@ pub struct Admission {
     missing_keys: BTreeMap<Span, Diagnostic>,
     /// The tree files, layers, includes and files of `each`, and the directories of layers.
     paths: BTreeSet<PathBuf>,
+    /// One service for each identity, with only its path and that identity. Unlike a plan, this
+    /// list exists even if the tree has errors.
+    pub(crate) users: Vec<WorkerPlan>,
     /// Whether the tree is that of a container's init. An image often gives all its files to the
     /// service's user, including the script that starts woodward.
     pub(in crate::tree) is_init: bool,
@@ -31,6 +34,16 @@ impl Admission {
     /// Notes a path whose contents decide what the tree runs. It need not exist.
     pub(in crate::tree) fn add_path(&mut self, path: &Path) {
         self.paths.insert(path.to_owned());
+    }
+
+    /// Notes the users that the services run as.
+    pub(in crate::tree) fn add_users(&mut self, workers: &[WorkerPlan]) {
+        let note = |worker: &WorkerPlan| WorkerPlan {
+            path: worker.path.clone(),
+            identity: worker.identity.clone(),
+            ..WorkerPlan::default()
+        };
+        self.users.extend(one_for_each_user(workers.iter()).map(note));
     }
 
     /// Notes the keys that a service must set, because no default would be both safe and useful.
@@ -76,7 +89,7 @@ impl Admission {
     /// Returns the reasons why the files of `plan` must not take effect.
     ///
     /// `given` is the path by which the tree was named, which may be a pointer file. `earlier` has
-    /// the services of the revision in effect. They count too, because a service that has changed
+    /// the services of the last revision. They count too, because a service that has changed
     /// the files can also have removed its own `user` from them.
     pub(crate) fn refusals(
         &self,
@@ -85,10 +98,15 @@ impl Admission {
         earlier: &[WorkerPlan],
     ) -> Vec<Diagnostic> {
         let mut refusals: Vec<Diagnostic> = self.missing_keys.values().cloned().collect();
-        if nix::unistd::geteuid().is_root() && !self.is_init {
+        if self.guards_files() {
             refusals.extend(self.refuse_changeable(plan, given, earlier));
         }
         refusals
+    }
+
+    /// Returns whether the tree's files must be out of the reach of its services.
+    fn guards_files(&self) -> bool {
+        nix::unistd::geteuid().is_root() && !self.is_init
     }
 
     /// Returns an error for the first service whose user can change what the tree runs.
@@ -99,16 +117,10 @@ impl Admission {
         earlier: &[WorkerPlan],
     ) -> Option<Diagnostic> {
         let paths = || self.paths.iter().map(PathBuf::as_path).chain([given]);
-        let mut judged = BTreeSet::new();
 
-        // A supervisord.conf keeps the rules of supervisord. The `user` of a container is not in
-        // its `identity`, because it is an account of the image.
-        for worker in plan.workers.iter().chain(earlier).filter(|it| it.supervisord.is_none()) {
+        for worker in one_for_each_user(self.users.iter().chain(earlier)) {
             let identity = &worker.identity;
             let Some(name) = &identity.user else { continue };
-            if !judged.insert((name, &identity.group, &identity.supplementary_groups)) {
-                continue;
-            }
             let Some(user) = ServiceUser::of(identity) else { continue };
 
             for path in paths() {
@@ -133,23 +145,48 @@ impl Admission {
     }
 }
 
+/// Returns the first service with each combination of user and groups that the rule covers.
+///
+/// A supervisord.conf keeps the rules of supervisord. The `user` of a container is not in its
+/// `identity`, because it is an account of the image.
+fn one_for_each_user<'w>(
+    workers: impl Iterator<Item = &'w WorkerPlan>,
+) -> impl Iterator<Item = &'w WorkerPlan> {
+    let mut seen = BTreeSet::new();
+    workers.filter(move |&worker| {
+        let Identity { user, group, supplementary_groups, .. } = &worker.identity;
+        user.is_some()
+            && worker.supervisord.is_none()
+            && seen.insert((user, group, supplementary_groups))
+    })
+}
+
 impl Reading {
     /// Turns the [refusals](Admission::refusals) of a valid tree into errors, and then drops its
-    /// plan. `running` are the plans in effect. Never call this for a stored revision.
-    pub(crate) fn admit<'p>(
+    /// plan. `earlier` returns the services of the last revision of the tree with this ID. Never
+    /// call this for a stored revision.
+    pub(crate) fn admit(
         mut self,
         given: &Path,
-        running: impl IntoIterator<Item = &'p Plan>,
+        earlier: impl FnOnce(&str) -> Vec<WorkerPlan>,
     ) -> Reading {
         let Some(plan) = &self.plan else { return self };
-        let earlier = running.into_iter().find(|earlier| earlier.tree.id == plan.tree.id);
-        let earlier = earlier.map_or(&[][..], |earlier| &earlier.workers);
+        let earlier = if self.admission.guards_files() { earlier(&plan.tree.id) } else { Vec::new() };
 
-        let refusals = self.admission.refusals(plan, given, earlier);
+        let refusals = self.admission.refusals(plan, given, &earlier);
         if !refusals.is_empty() {
             self.plan = None;
             self.diagnostics.extend(refusals);
         }
         self
     }
+}
+
+/// Returns one service for each user of the tree with this ID, or `None` if it is not `running`.
+pub(crate) fn running_users<'p>(
+    running: impl IntoIterator<Item = &'p Plan>,
+    id: &str,
+) -> Option<Vec<WorkerPlan>> {
+    let plan = running.into_iter().find(|plan| *plan.tree.id == *id)?;
+    Some(one_for_each_user(plan.workers.iter()).cloned().collect())
 }
