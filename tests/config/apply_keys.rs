@@ -179,7 +179,8 @@ fn apply_reports_a_change_of_every_key() {
         let is_unreal =
             ["container", "127.0.0.1", "external"].iter().any(|text| before.contains(text));
         let stopped = if is_unreal { "autostart = false\n" } else { "" };
-        let [before, after] = [before, after].map(|lines| samples::tree(&(lines + stopped)));
+        let [before, after] =
+            [before, after].map(|lines| samples::tree(&(with_network(lines) + stopped)));
         changes.push((before, after, expected, key.to_string()));
     }
     changes.sort();
@@ -214,4 +215,12 @@ fn apply_reports_a_change_of_every_key() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     bed.stop();
+}
+
+/// Gives the container of a sample a network, unless the sample has chosen one.
+fn with_network(lines: String) -> String {
+    if lines.contains("network =") || lines.contains("ports =") {
+        return lines;
+    }
+    lines.replace("container = { ", "container = { network = 'host', ")
 }

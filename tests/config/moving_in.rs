@@ -131,7 +131,7 @@ case $1 in
         exec sleep 1000 ;;
     container)
         read -r pid start <"$last.run" && kill -0 "$pid" || { echo "No such container: $last" >&2; exit 1; }
-        case $3 in *'|'*) echo "$pid|true|false|0|0|now||$start||" ;; *) echo true ;; esac ;;
+        case $3 in *'|'*) echo "$pid|true|false|0|0|now||||$start||" ;; *) echo true ;; esac ;;
     kill) kill "-${2#*=}" "$last" ;;
     network) [ "$2" = create ] || [ "$3" = '--format={{.Id}}' ] ;;
 esac
