@@ -123,7 +123,12 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     );
     assert!(share.is_untouched());
 
-    share.sh(&format!("nsenter -m -t {} umount ROOT/share", owner.keeper_pid()));
+    // The disk is busy for a moment whenever the node checks it.
+    let unmount = format!("nsenter -m -t {} umount ROOT/share", owner.keeper_pid());
+    share.sh(&format!(
+        "timeout {} sh -c 'until {unmount}; do sleep 0.1; done'",
+        crate::support::wait::timeout().as_secs()
+    ));
     wait_until_on(&standby, "n1");
     share.sh("mountpoint -q share");
 }

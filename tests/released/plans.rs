@@ -16,7 +16,10 @@ use crate::support::bed::repository;
 const ROWS: [&str; 4] = ["Plan", "Child", "WorkerPlan", "SupervisorPlan"];
 
 /// The defaults whose change the changelog announces, each with what the release had instead.
-const CHANGED_DEFAULTS: [(&str, &str); 3] = [
+const CHANGED_DEFAULTS: [(&str, &str); 5] = [
+    (" passes=Basic", " passes=All"),
+    // A one-shot whose container could not be started is still retried.
+    (" kind.ends.force=Code kind.ends.force=125", ""),
     (" shutdown=90s", " shutdown=5s"),
     (
         " kind.limit=Some kind.limit.intensity=5 kind.limit.period=600 kind.limit.exhausted=Park \
