@@ -161,7 +161,7 @@ fn check_warns_that_a_backoff_does_not_repeat_a_oneshot() {
 fn release(name: &str) -> String {
     format!(
         "id = 't'
-        [[child]]\nid = 'mailer'\ncommand = ['sh', '-c', 'test ! -e broken && exec sleep 1000']\nbackoff = false
+        [[child]]\nid = 'mailer'\ncommand = ['sh', '-c', 'test ! -e broken && echo up && exec sleep 1000']\nready.log = 'up'\nbackoff = false
         [[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = ['sh', '-c', 'echo {name} >>migrated; test {name} != bad']
         [[child]]\nid = 'web'\ncommand = ['sh', '-c', 'echo {name} >>started; echo up; exec sleep 1000']\nready.log = 'up'
         [[child]]\nid = 'group'
@@ -200,13 +200,42 @@ fn a_rollback_releases_the_services_that_a_oneshot_holds_back() {
     assert!(!bed.client(&["apply", "--rollback", "tree.toml"]).status.success());
     is_restored(4);
 
-    // Now the migration does not even run, because it waits for the mailer.
+    // Now the migration does not even run, because the release breaks the mailer before it.
+    let migrated = bed.read("migrated");
+    bed.write("tree.toml", &release("v2").replace("test ! -e broken", "false"));
+    assert!(!bed.client(&["apply", "--rollback", "tree.toml"]).status.success());
+    is_restored(6);
+    assert_eq!(bed.read("migrated"), migrated);
+    bed.stop();
+}
+
+#[test]
+fn an_apply_is_refused_if_it_would_stop_a_service_for_a_oneshot_that_cannot_run() {
+    let bed = Bed::up(&release("v1"));
+    let web = bed.pid("t/web");
     bed.write("broken", "");
     kill(bed.pid("t/mailer"), libc::SIGKILL);
     bed.wait("the mailer to be parked", |bed| bed.state("t/mailer") == "parked");
+
     bed.write("tree.toml", &release("v2"));
-    assert!(!bed.client(&["apply", "--rollback", "tree.toml"]).status.success());
-    is_restored(6);
-    assert!(!bed.read("migrated").contains("v2"));
+    let refusal = bed.client(&["apply", "tree.toml"]);
+    let text = String::from_utf8_lossy(&refusal.stderr);
+    assert_eq!(refusal.status.code(), Some(78), "{text}");
+    assert!(text.contains("woodward stop t/mailer"), "{text}");
+    assert_eq!(bed.pid("t/web"), web);
+
+    bed.client_ok(&["stop", "t/mailer"]);
+    bed.client_ok(&["apply", "tree.toml"]);
+    assert_eq!(bed.read("started"), "v1\nv1\nv2\nv2\n");
+    bed.stop();
+}
+
+#[test]
+fn a_failed_oneshot_before_an_essential_service_leaves_the_tree_running() {
+    let bed = Bed::started(&(failing_migration("", "") + "\nessential = true"));
+
+    bed.wait("the migration to be parked", |bed| bed.state("t/migrate") == "parked");
+    bed.wait("the tree to be up", |bed| bed.state("t") == "up");
+    assert_eq!([bed.state("t/db"), bed.state("t/web")], ["up", "waiting"]);
     bed.stop();
 }

@@ -19,7 +19,7 @@
 
 use crate::interface::effect::TreeEnd;
 use crate::interface::event::{Exit, PathId};
-use crate::interface::spec::Strategy;
+use crate::interface::spec::{FailedRun, Strategy};
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::NodeIndex;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
@@ -53,9 +53,14 @@ impl Engine {
     }
 
     /// Ends the tree with the exit status of `parked` if that is an init step, or if an essential
-    /// child cannot have its first start without it, as after a failed migration. Returns
+    /// child cannot have its first start without it, as after a failed mount. Returns
     /// whether it did.
     pub(crate) fn end_if_essential_is_stranded(&mut self, parked: ChildIndex) -> bool {
+        // Whatever runs the tree would start it again, and so repeat the one-shot without end.
+        if self.child[parked].worker().is_some_and(|it| it.failed_run == FailedRun::Park) {
+            return false;
+        }
+
         let is_stranded = |other: ChildIndex| {
             let child = &self.child[other];
             !child.history.started && !self.is_held(other) && has_essential(&child.item)

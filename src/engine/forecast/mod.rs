@@ -6,6 +6,7 @@
 
 mod planned;
 mod rehearsal;
+mod stranding;
 
 use crate::effect::TreeEnd;
 use crate::records::child::ChildStatus;
@@ -18,6 +19,7 @@ use rehearsal::Rehearsal;
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::time::Duration;
+pub use stranding::Stranding;
 
 /// A restart limit that tolerates more crashes than this is not played to its end.
 const MAX_CRASHES: u32 = 200;

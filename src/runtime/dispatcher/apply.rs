@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use woodward_engine::Input as EngineInput;
+use woodward_engine::forecast::Stranding;
 use woodward_engine::trial::Trial;
 use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
@@ -117,6 +118,9 @@ impl Dispatcher {
             tree: renewal.tree(),
             instances: changed().map(|i| (i.key, placeholder)).collect(),
         };
+        if purpose == Purpose::Files && !is_new && !skips_trials {
+            self.refuse_stranding(&plan, &apply)?;
+        }
         let waits = if explains_waits {
             self.engine.foresee_waits(&id, &apply, &already_run)
         } else {
@@ -169,6 +173,37 @@ impl Dispatcher {
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
         self.step_engine(EngineInput::ExpectTrials(Vec::new()));
         Ok((Reload { forecast, done: Some(done) }, waits))
+    }
+
+    /// Refuses an apply that would stop a running service for a one-shot that cannot run.
+    fn refuse_stranding(&self, plan: &Plan, apply: &Apply) -> Result<(), Refused> {
+        if !plan.workers.iter().any(|worker| worker.oneshot) {
+            return Ok(());
+        }
+
+        // These run before anything is stopped, and wait for no service.
+        let early = plan.workers.iter().filter(|worker| worker.apply_first);
+        let early: Vec<String> = early.map(|worker| worker.path.clone()).collect();
+        let id = &*plan.tree.id;
+        let Some(Stranding { service, oneshot, blocker }) =
+            self.engine.foresee_stranding(crate::os::clock::now(), id, apply, &early)
+        else {
+            return Ok(());
+        };
+
+        let (why, hint) = if blocker == oneshot {
+            ("has failed".to_owned(), format!("run woodward start {oneshot}, and apply again"))
+        } else {
+            (
+                format!("waits for {blocker}, which has failed"),
+                format!(
+                    "repair {blocker} or run woodward stop {blocker}, or list {oneshot} before it, and apply again"
+                ),
+            )
+        };
+        Err(Refused::Broken(format!(
+            "cannot apply {id}: {service} would stop and stay down, because the one-shot {oneshot} {why}; nothing was changed\nhint: {hint}"
+        )))
     }
 
     /// Returns the engine's preview of what an apply does to each path of the tree `id`.
