@@ -180,7 +180,7 @@ fn apply_reports_a_change_of_every_key() {
             ["container", "127.0.0.1", "external"].iter().any(|text| before.contains(text));
         let stopped = if is_unreal { "autostart = false\n" } else { "" };
         let [before, after] =
-            [before, after].map(|lines| samples::tree(&(with_network(lines) + stopped)));
+            [before, after].map(|lines| samples::tree(&(with_required_keys(lines) + stopped)));
         changes.push((before, after, expected, key.to_string()));
     }
     changes.sort();
@@ -217,10 +217,13 @@ fn apply_reports_a_change_of_every_key() {
     bed.stop();
 }
 
-/// Gives the container of a sample a network, unless the sample has chosen one.
-fn with_network(lines: String) -> String {
-    if lines.contains("network =") || lines.contains("ports =") {
-        return lines;
+/// Gives a container its network and a Unix socket its mode, unless the sample has chosen them.
+fn with_required_keys(mut lines: String) -> String {
+    if !lines.contains("network =") && !lines.contains("ports =") {
+        lines = lines.replace("container = { ", "container = { network = 'host', ");
     }
-    lines.replace("container = { ", "container = { network = 'host', ")
+    if lines.contains("listen = ") && !lines.contains("mode =") {
+        lines = lines.replace("unix = ", "mode = '0666', unix = ");
+    }
+    lines
 }
