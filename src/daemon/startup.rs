@@ -126,6 +126,9 @@ pub(super) async fn load_initial_trees(
     let had_earlier_defaults = kept.as_ref().is_some_and(Applied::has_earlier_defaults);
     let mut earlier =
         kept.map(|applied| applied.with_trees(settings::boot::all_directories(settings)));
+    if let Some(earlier) = &mut earlier {
+        earlier.note_inheriting(found, had_earlier_defaults);
+    }
     if let Some(earlier) = &mut earlier
         && (running || earlier.is_ours())
     {

@@ -323,8 +323,9 @@ impl WorkerPlan {
 
     /// Returns the mode of the `directories` that are created on a disk. It is `None` for a
     /// container, whose directories belong to woodward's user and must stay open to the image's.
+    /// The owner keeps all rights, because a umask such as 0117 is meant for files.
     pub(crate) fn directory_mode(&self) -> Option<u32> {
-        let mode = self.identity.umask.map_or(0o750, |umask| 0o755 & !umask);
+        let mode = self.identity.umask.map_or(0o750, |umask| 0o700 | (0o055 & !umask));
         self.container.is_none().then_some(mode)
     }
 

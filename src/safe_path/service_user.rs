@@ -71,6 +71,12 @@ impl ServiceUser {
             let directory = open(&reached)?;
             let next = reached.join(name);
             let can_create = self.can_write(&directory);
+            // In a directory such as `/tmp`, only the two owners can replace a file.
+            let owns = |file: &Handle| file.metadata.uid() == self.account.0;
+            if can_create && (!is_sticky(&directory.metadata) || owns(&directory)) {
+                return Ok(Some(Opening::Change(reached)));
+            }
+
             let found = match open(&next) {
                 Ok(found) => found,
                 Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -79,11 +85,6 @@ impl ServiceUser {
                 Err(error) => return Err(error),
             };
 
-            // In a directory such as `/tmp`, only the two owners can replace a file.
-            let owns = |file: &Handle| file.metadata.uid() == self.account.0;
-            if can_create && (!is_sticky(&directory.metadata) || owns(&directory)) {
-                return Ok(Some(Opening::Change(reached)));
-            }
             if can_create && owns(&found) {
                 return Ok(Some(Opening::Change(next)));
             }

@@ -302,6 +302,15 @@ fn an_upgrade_names_the_variables_that_a_service_loses_once() {
 
     let (code, text) = client(&bed, &["upgrade"]);
     assert!(code == Some(0) && !text.contains("X_KEY"), "{text}");
+
+    // The helpers of the running process keep the variables, also under this second daemon.
+    let helper_gets = || bed.client_ok(&["exec", "a", "--", "sh", "-c", "echo $X_KEY $X_PROXY"]);
+    assert_eq!(helper_gets().trim(), "marker-key own");
+    bed.client_ok(&["restart", "a"]);
+    assert_eq!(helper_gets().trim(), "own");
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    assert_eq!(helper_gets().trim(), "own");
     bed.stop();
 }
 
@@ -322,6 +331,7 @@ fn a_new_directory_on_a_disk_is_closed_to_other_users() {
         ("umask = '022'", "public", 0o755),
         ("umask = '002'", "shared", 0o755),
         ("umask = '077'", "private", 0o700),
+        ("umask = '0117'", "for-sockets", 0o740),
         ("user = 'nobody'", "old", 0o755),
         ("user = 'nobody'\numask = '077'", "memory/sockets", 0o755),
     ];

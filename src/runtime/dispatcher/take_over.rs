@@ -403,7 +403,10 @@ impl Dispatcher {
                 };
             }
 
+            let inherited =
+                self.configuration.applied.load().inherited_beyond(generation.0, &child.plan);
             let worker = WorkerState::adopted(self.context.clone(), child, &adoption, is_ready);
+            worker.keep_inherited(inherited);
             self.register_worker(worker, key, Incident::default());
             if let Some(live) = self.live.get_mut(&generation) {
                 live.stop_sent = adoption.stop_sent;

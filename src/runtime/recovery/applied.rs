@@ -119,6 +119,10 @@ pub struct Applied {
     pub(crate) invalid: Vec<InvalidTree>,
     /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
+    /// The generations that 0.10 has started, and that have therefore inherited all variables
+    /// whatever their user.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    inheriting: BTreeSet<u64>,
     /// The command that each outdated generation was started with. Its secrets are masked.
     #[serde(default)]
     commands: BTreeMap<u64, Vec<String>>,
@@ -160,6 +164,7 @@ impl Applied {
             before: None,
             invalid: Vec::new(),
             outdated: BTreeSet::new(),
+            inheriting: BTreeSet::new(),
             reruns: BTreeMap::new(),
             other_files: BTreeMap::new(),
             commands: BTreeMap::new(),
@@ -185,6 +190,7 @@ impl Applied {
         });
         self.former = differing.collect_map();
         self.outdated.clone_from(&earlier.outdated);
+        self.inheriting.clone_from(&earlier.inheriting);
         self.commands.clone_from(&earlier.commands);
         self.reruns.clone_from(&earlier.reruns);
         self.other_files.clone_from(&earlier.other_files);
@@ -270,6 +276,30 @@ impl Applied {
             }
         }
         unrecovered
+    }
+
+    /// Notes which of the `found` generations 0.10 has started. That is all of them if the previous
+    /// daemon `had_earlier_defaults`.
+    pub(crate) fn note_inheriting(&mut self, found: &[Found], had_earlier_defaults: bool) {
+        let mut generations = BTreeSet::new();
+        generations.extend(found.iter().map(|process| process.generation));
+        if !had_earlier_defaults {
+            generations.retain(|generation| self.inheriting.contains(generation));
+        }
+        self.inheriting = generations;
+    }
+
+    /// Returns the variables that an adopted generation has inherited beyond those of its `plan`.
+    pub(in crate::runtime) fn inherited_beyond(
+        &self,
+        generation: u64,
+        plan: &WorkerPlan,
+    ) -> BTreeMap<String, String> {
+        if self.inheriting.contains(&generation) {
+            self.environment.withheld_from(plan)
+        } else {
+            BTreeMap::new()
+        }
     }
 
     /// Returns a warning about the variables that services with another user do not inherit.

@@ -80,7 +80,7 @@ impl Admission {
                 refuse(
                     span,
                     "a Unix socket in `listen` needs `mode`",
-                    "add mode = \"0660\" and the `group` of its clients, or mode = \"0666\" to let every user connect",
+                    "add mode = \"0660\" and the `group` of its clients, or mode = \"0666\" to let every user connect; in a new one of the `directories`, other users also need umask = \"022\"",
                 );
             }
         }
@@ -116,7 +116,7 @@ impl Admission {
         given: &Path,
         earlier: &[WorkerPlan],
     ) -> Option<Diagnostic> {
-        let paths = || self.paths.iter().map(PathBuf::as_path).chain([given]);
+        let paths = || [given].into_iter().chain(self.paths.iter().map(PathBuf::as_path));
 
         for worker in one_for_each_user(self.users.iter().chain(earlier)) {
             let identity = &worker.identity;

@@ -1,6 +1,7 @@
 //! Starts the main process, hooks and probes of a generation, and handles their events and
 //! sd_notify messages.
 
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -271,6 +272,27 @@ impl WorkerState {
         program
     }
 
+    /// Gives the helpers of an adopted generation the variables that its process has inherited
+    /// beyond its plan. A probe or a stop command may need them to reach that process.
+    pub(in crate::runtime) fn keep_inherited(&self, variables: BTreeMap<String, String>) {
+        if !variables.is_empty() {
+            self.lock().rare().inherited = variables;
+        }
+    }
+
+    /// Returns `planned` with the variables of [`WorkerState::keep_inherited`], if there are any.
+    fn with_inherited(
+        &self,
+        planned: &[(String, String)],
+    ) -> Option<Vec<(String, String)>> {
+        let mut all = self.lock().rare.as_ref()?.inherited.clone();
+        if all.is_empty() {
+            return None;
+        }
+        all.extend(planned.iter().cloned());
+        Some(all.into_iter().collect())
+    }
+
     /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's
     /// own standard error.
     pub(in crate::runtime::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
@@ -339,6 +361,9 @@ impl WorkerState {
 
         let mut program =
             self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command));
+        if let Some(variables) = self.with_inherited(&program.environment) {
+            Arc::make_mut(&mut program).environment = Arc::new(variables);
+        }
         let directory = &mut Arc::make_mut(&mut program).working_directory;
         match self.step() {
             Step::BeforeStartHook(_) => *directory = directory_before_mount(&self.child.plan),

@@ -209,6 +209,8 @@ struct Rare {
     credentials: credentials::Credentials,
     reading_step_files: Option<crate::util::input::hang::Task>,
     previous_run: task::PreviousRun,
+    /// The variables that an adopted process has inherited, and that its plan does not pass on.
+    inherited: std::collections::BTreeMap<String, String>,
 
     // Mounts.
     mount_wait: Option<mounts::MountWait>,

@@ -438,7 +438,7 @@ impl<'s> ServiceImporter<'s> {
 
         for (key, _, variable) in DIRECTORIES {
             // A tree applies the umask to a new directory on a disk, whereas systemd does not.
-            let created = if key.starts_with("Runtime") { 0o755 } else { 0o755 & !umask };
+            let created = if key.starts_with("Runtime") { 0o755 } else { 0o700 | (0o055 & !umask) };
             let key = format!("{key}Mode");
             let parse =
                 |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
