@@ -197,11 +197,7 @@ fn a_service_that_forks_into_the_background_is_reported() {
         &bed,
         &["why", "a"],
         0,
-        &[
-            "its background processes were killed",
-            "killed its background processes: ",
-            "foreground",
-        ],
+        &["processes were killed", "killed its background processes: ", "foreground"],
     );
     let file = bed.path().join("tree.toml").display().to_string();
     check(&bed, &["check", &file], 0, &["sh goes into the background", "without the final &"]);

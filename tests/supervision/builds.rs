@@ -121,10 +121,10 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
 #[test]
 fn a_cache_among_restored_code_is_not_the_failed_release() {
     let bed = start(TREE);
-    sh(&bed, "echo page >1/api/cache; echo new >1/api/code");
+    sh(&bed, "echo page >1/api/cache; echo v2 >1/src/name");
     apply(&bed, &[], 0);
 
-    sh(&bed, ": >1/api/code");
+    sh(&bed, "echo v1 >1/src/name");
     bed.client_ok(&["rollback", "--exact=false"]);
     let revisions = bed.client_ok(&["revisions", "--json"]);
     assert!(!revisions.contains("still on disk"), "{revisions}");
@@ -216,6 +216,28 @@ fn a_service_follows_its_link_even_if_its_files_are_the_same() {
     bed.client_ok(&["rollback", "--to", "2"]);
     assert!(directory().ends_with("2"));
     assert_serves(&bed, "v2");
+    bed.stop();
+}
+
+#[test]
+fn an_apply_by_the_real_path_keeps_the_link_that_the_tree_runs_through() {
+    let mut bed = Bed::new();
+    sh(&bed, "mkdir 1 2; ln -s 1 current");
+    for release in ["1", "2"] {
+        let tree =
+            "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 100N'\nworking_directory = '${dir}'";
+        bed.write(&format!("{release}/t.toml"), &tree.replace('N', release));
+    }
+    let [linked, real] =
+        ["current/t.toml", "1/t.toml"].map(|it| bed.path().join(it).display().to_string());
+    bed.run(&[&linked]);
+    bed.wait_until_up();
+
+    apply(&bed, &[&real], 0);
+    sh(&bed, "ln -sfn 2 current");
+    apply(&bed, &[&linked], 0);
+    let directory = std::fs::read_link(format!("/proc/{}/cwd", bed.pid("t/a"))).expect("it runs");
+    assert!(directory.ends_with("2"));
     bed.stop();
 }
 

@@ -371,6 +371,21 @@ fn taking_back_only_a_failed_apply_restores_its_passwords_unasked() {
 }
 
 #[test]
+fn a_failed_attempt_at_the_live_revision_does_not_go_further_back() {
+    let bed = start("");
+    apply(&bed, &["--var", "r=v2"], 0);
+    let broken = bed.write("v2.broken", "");
+    assert_eq!(bed.client(&["restart", "web"]).status.code(), Some(1));
+
+    let text = apply(&bed, &["--rollback"], 1);
+    assert!(text.contains("no rollback was done"), "{text}");
+    std::fs::remove_file(broken).expect("the file is there");
+    assert!(bed.client_ok(&["rollback"]).contains("going back to revision 2"));
+    assert_eq!(served(&bed), "v1 v2 v2 v2 v2");
+    bed.stop();
+}
+
+#[test]
 fn an_apply_does_not_advise_restarting_a_running_job() {
     let bed = start(
         "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'env R=${r} sleep 1000'\nschedule.at = '2199-01-01'",

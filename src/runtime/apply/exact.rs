@@ -26,7 +26,14 @@ impl ExactFiles {
         let ExactFiles { number, command, .. } = self;
         let tree = &self.snapshot.source.id;
 
-        let mut hints = vec![format!("{}, and repeat the command", advice_to_restore(drift))];
+        let mut hints = Vec::new();
+        if drift.paths.iter().all(|it| it.has_only_new_files()) {
+            hints.push(
+                "uploads and caches do not count once the key \"directories\" lists them"
+                    .to_owned(),
+            );
+        }
+        hints.push(format!("{}, and repeat the command", advice_to_restore(drift)));
         if let Some(other) = self.revision_on_disk(revisions, drift) {
             hints.push(format!(
                 "the files on disk are those of revision {other}; to go there, run woodward rollback {tree} --to {other}"

@@ -37,7 +37,7 @@ impl Batch {
             if let Some(running) = source_of(&self.earlier, &source.id)
                 && running.file != source.file
             {
-                let remedy = "shut it down, move its data, and run the new file";
+                let remedy = "make a link to its directory, apply the file through that link, and then move the data, switch the link and apply again";
                 tree::moved::check(&running.file, &source.file, options, remedy)
                     .map_err(|failure| Refusal::from(failure).of_tree(&source.id))?;
             }

@@ -358,7 +358,7 @@ enum Unreadable {
     Refused(Refused),
 }
 
-/// Returns the path under which a file is applied. If a tree runs from a symbolic link to it, the
+/// Returns the path under which a file is applied. If a tree reaches it through a symbolic link, the
 /// path of the link stays, because `${dir}` would otherwise differ until the next start.
 fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
     let file = head::follow_pointer(file);
@@ -368,8 +368,9 @@ fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
     }
 
     let target = input::resolved(&file);
+    let has_no_links = file == target;
     running
-        .find(|path| input::resolved(path) == target && path.is_symlink())
+        .find(|path| input::resolved(path) == target && (has_no_links || path.is_symlink()))
         .cloned()
         .unwrap_or(file)
 }

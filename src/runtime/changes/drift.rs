@@ -96,6 +96,15 @@ impl Drift {
     /// because they may be uploads. It blocks on the file system.
     pub(super) fn replaced_by(&self, other: &Snapshot) -> Option<ChangedPath> {
         let theirs = other.named();
+        // If a file that it had changed is back, the code has been restored, and what still has its
+        // contents is a cache.
+        let is_restored = theirs.all_changed_since(&self.recorded).iter().any(|change| {
+            let here = self.paths.iter().filter(|it| it.root == change.root);
+            let differing: HashSet<&PathBuf> =
+                here.flat_map(|it| &it.files).map(|it| &it.name).collect();
+            change.files.iter().any(|it| it.before.is_some() && !differing.contains(&it.name))
+        });
+
         self.paths.iter().find_map(|path| {
             if self.recorded.has_same_links(&path.root) == Some(false)
                 && theirs.has_same_links(&path.root) == Some(true)
@@ -103,11 +112,7 @@ impl Drift {
                 return Some(path.clone());
             }
 
-            // If a file that it had changed is back, the code has been restored, and what still has
-            // its contents is a cache.
-            let differing: HashSet<&PathBuf> = path.files.iter().map(|it| &it.name).collect();
-            let its_changes = theirs.changed_since(&self.recorded, &path.root)?.files;
-            if its_changes.iter().any(|it| it.before.is_some() && !differing.contains(&it.name)) {
+            if is_restored {
                 return None;
             }
 

@@ -167,6 +167,7 @@ impl Revisions {
                 }
             };
 
+            let is_refused_code = revision.stage == Stage::Refused && named.is_some();
             let place =
                 named.map(|path| path.to_string()).or_else(|| edited_file(&running, &failed))?;
             let outcome =
@@ -175,7 +176,15 @@ impl Revisions {
                 "revision {} of {tree} {outcome}, but is still on disk at {place}, and {effect}",
                 revision.number
             );
-            Some(FailedRelease::new(cause, restore(), tree, file))
+            let restore = restore();
+            let needs_rollback = is_refused_code && has_worked && restore.is_none();
+            let mut release = FailedRelease::new(cause, restore, tree, file);
+            // An apply of the restored files would repeat the old migration.
+            if needs_rollback {
+                release.advice =
+                    format!("restore the files and run woodward rollback {tree}, or apply a fix");
+            }
+            Some(release)
         })
     }
 

@@ -179,8 +179,7 @@ impl Changes {
         let revision = part.revision().and_then(|number| machine.revision(tree, number));
         let is_going_back = revision
             .is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
-        let can_go_back =
-            machine.ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some());
+        let can_go_back = machine.ledgers.get(tree).is_some_and(|ledger| ledger.has_way_back());
 
         let explain = |fault: ChangeFault| {
             let mut failure = failure(tree, &fault);

@@ -175,6 +175,9 @@ pub(crate) fn list_paths(paths: &[ChangedPath]) -> String {
 pub(crate) fn describe_refused_rollback(tree: &str, number: u64, paths: &[ChangedPath]) -> String {
     let of_kind = |are_new| paths.iter().flat_map(move |path| path.lines(are_new));
     let mut lines: Vec<String> = of_kind(false).chain(of_kind(true)).collect();
+    // One named path may contain another.
+    let mut seen = std::collections::HashSet::new();
+    lines.retain(|line| seen.insert(line.clone()));
     let others = lines.len().saturating_sub(MAX_LISTED);
     if others > 0 {
         lines.truncate(MAX_LISTED);

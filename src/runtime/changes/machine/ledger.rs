@@ -294,12 +294,27 @@ impl RevisionLedger {
         has_failed(current) && replaced.is_some_and(|it| it.is_same(target))
     }
 
+    /// Returns the last revision that has served, if the one in effect is another attempt at it
+    /// that has not. The cause is then outside the revision, such as a credential, and no reason to
+    /// go further back.
+    pub(super) fn repeated(&self) -> Option<&Revision> {
+        let current = self
+            .current()
+            .filter(|it| it.configuration.cause == Cause::Apply && !it.has_served())?;
+        self.last_live().filter(|served| served.is_same(current))
+    }
+
+    /// Returns whether a rollback would do more than try the revision in effect once more.
+    pub(crate) fn has_way_back(&self) -> bool {
+        self.rollback_target().is_some() && self.repeated().is_none()
+    }
+
     /// Returns the revision that `woodward rollback` restores. After a successful rollback it is
     /// the same one again, so that repeating the command is safe.
     pub(crate) fn rollback_target(&self) -> Option<&Revision> {
         let current = self.current()?;
         if !self.goes_back(current) {
-            return self.kept_by_refusal().or_else(|| self.previous());
+            return self.kept_by_refusal().or_else(|| self.repeated()).or_else(|| self.previous());
         }
         if !current.has_served() && !current.is_under_way() {
             return self.last_live();
@@ -401,7 +416,7 @@ impl RevisionLedger {
         } else if self.goes_back(current) {
             self.restored_by(current).or(current.fallback)
         } else {
-            current.fallback
+            self.repeated().map(|served| served.number).or(current.fallback)
         }
     }
 

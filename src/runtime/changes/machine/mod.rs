@@ -592,7 +592,15 @@ impl Machine {
         };
         revision.stage = stage;
         revision.fault = verdict.clone().err();
-        if stage == Stage::Refused && revision.configuration.cause == Cause::Apply {
+        let cause = revision.configuration.cause;
+        if stage == Stage::Failed
+            && let Some(ledger) = self.ledgers.get_mut(tree)
+            && let Some(served) = ledger.repeated().map(|it| it.number)
+            && let Some(failed) = ledger.get_mut(number)
+        {
+            failed.fallback = Some(served);
+        }
+        if stage == Stage::Refused && cause == Cause::Apply {
             self.note_refused_apply(tree);
         }
         for part in self.parts_mut().filter(|part| part.follows(tree, number)) {
@@ -619,7 +627,10 @@ impl Machine {
         let follows = |change: &&Change| change.parts.iter().any(|part| part.follows(tree, number));
         let ordered = self.changes.iter().filter(follows).find(|change| change.order.rollback);
         let Some(ordered) = ordered else { return };
-        if !has_failed || self.is_reverting(tree, number) {
+        let has_nothing_to_restore = self.ledgers.get(tree).is_some_and(|ledger| {
+            ledger.repeated().is_some_and(|served| ledger.before(number).next() == Some(served))
+        });
+        if !has_failed || has_nothing_to_restore || self.is_reverting(tree, number) {
             return;
         }
         let message = Some("rollback of a failed apply".to_owned());

@@ -497,6 +497,9 @@ fn ledger_after(steps: &str) -> RevisionLedger {
 fn a_rollback_goes_to_the_last_revision_that_served_and_was_not_rolled_back() {
     for (steps, expected) in [
         ("v1, v2", "v1"),
+        ("v1, v2, v2!", "v2"),
+        ("v1, v2, v2!, v2!, bad!", "v2"),
+        ("v1, v2, v2", "v1"),
         ("v1, v2, refused", "v2"),
         ("v1, v2!, refused", "v1"),
         ("v1, refused, v2", "v1"),
