@@ -428,6 +428,7 @@ impl ChangeList {
             oneshot: _,
             job: _,
             retries_aside: _,
+            has_cleanup: _,
             pool: _,
             restart_with: _,
             optional_after: _,

@@ -317,6 +317,8 @@ pub struct Worker {
     pub failed_run: FailedRun,
     /// The supervisor does not wait for the retries of a failed start before it counts as ready.
     pub retries_aside: bool,
+    /// A cleanup follows its exit, and may take as long as its stop timeout again.
+    pub has_cleanup: bool,
     /// When the worker counts as ready.
     pub ready: Ready,
     /// The worker's own restart limit, which replaces the supervisor's.

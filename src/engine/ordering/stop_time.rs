@@ -117,14 +117,19 @@ impl Engine {
         times
     }
 
-    /// Returns the time that a child needs if every worker in it takes its counted timeout.
+    /// Returns the time that a child needs if every worker in it takes its counted timeout, and
+    /// that time again for its cleanup.
     fn time_needed(&self, child_index: ChildIndex) -> Duration {
         let child = &self.child[child_index];
         if !child.state.is_live() {
             return Duration::ZERO;
         }
         let own = child.counted_shutdown().limit().unwrap_or(Duration::MAX);
-        child.sub.map_or(own, |sub| own.min(self.needed_times(sub).total))
+        match child.sub {
+            Some(sub) => own.min(self.needed_times(sub).total),
+            None if child.worker().is_some_and(|it| it.has_cleanup) => own.saturating_mul(2),
+            None => own,
+        }
     }
 
     /// Returns whether a worker has the default timeout in an init that is shutting down, and

@@ -267,6 +267,7 @@ fn worker_keys(worker: &Worker) -> String {
         (worker.failed_run == FailedRun::Park, " failure_parks"),
         (worker.failed_run == FailedRun::GiveUp, " failure_gives_up"),
         (worker.retries_aside, " retries_aside"),
+        (worker.has_cleanup, " cleanup"),
         (worker.essential, " essential"),
         (worker.ready.probe, " probe"),
         (worker.manual, " manual"),

@@ -364,6 +364,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
             (false, false) => FailedRun::Retry,
         },
         retries_aside: keys.flag("retries_aside"),
+        has_cleanup: keys.flag("cleanup"),
         ready: Ready {
             probe: keys.flag("probe"),
             within: keys.time("within")?,

@@ -279,6 +279,7 @@ fn specification(
             init,
             // Under supervisord, a priority only orders the first attempts.
             retries_aside: plan.supervisord.is_some(),
+            has_cleanup: !plan.after_stop.is_empty(),
             ready: if oneshot { spec::Ready::default() } else { ready(settings, probe) },
             limit: None,
             failed_run: spec::FailedRun::Retry,

@@ -143,6 +143,7 @@ pub fn random_child(
                     Restart::Transient if oneshot && !job && level == 2 => FailedRun::GiveUp,
                     _ => FailedRun::Retry,
                 },
+                has_cleanup: false,
                 retries_aside: beyond
                     && !oneshot
                     && level % 2 == 1

@@ -67,6 +67,20 @@ fn a_default_timeout_gets_the_spare_time_of_a_deadline() {
 }
 
 #[test]
+fn the_cleanup_of_a_later_worker_is_not_spare_time() {
+    check(
+        &tree(
+            "supervisor t
+             worker t/db LONG cleanup
+             worker t/web LONG
+             tree shutdown=20000",
+        ),
+        "boot => open t, start db, start web, ready t, reply ok
+         t: stop_tree => ask web 10000",
+    );
+}
+
+#[test]
 fn the_spare_time_follows_the_dependencies_and_is_at_most_the_default() {
     check(
         &tree(
