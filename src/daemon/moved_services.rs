@@ -12,8 +12,9 @@ use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::values::{encoding, shell_quote};
 
-/// Fails if one of the `plans` of a run of 0.10 gives a service another directory than it has. The
-/// calling process must have the working directory of the keeper.
+/// Fails if one of the `plans` of a run of 0.10 gives a service another directory than it has, or
+/// a path that a deploy can redirect. The calling process must have the working directory of the
+/// keeper.
 pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut commands = Vec::new();
@@ -27,11 +28,17 @@ pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
         let known = lines.len();
         for (old, new) in earlier.workers.iter().zip(&plan.workers) {
             let from = old.working_directory.as_deref().unwrap_or(Path::new("."));
-            if let Some(to) = &new.working_directory
-                && from != to
-                && !is_unmoved(from, to)
-            {
+            let (Some(to), Some(base)) = (&new.working_directory, &new.tree_directory) else {
+                continue;
+            };
+            if from == to {
+                continue;
+            }
+
+            if !input::is_same_file(Path::new("."), base) {
                 lines.push(describe(&new.path, from, to));
+            } else if base.ancestors().any(Path::is_symlink) {
+                lines.push(describe_link(&new.path, from, to));
             }
         }
         if lines.len() > known {
@@ -53,12 +60,16 @@ pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
     )))
 }
 
-/// Compares the directories by inode, because the path of the tree file may have symbolic links.
-/// The relative path `from` need not exist yet, so the directories in which both begin count too.
-fn is_unmoved(from: &Path, to: &Path) -> bool {
-    let depth = from.components().filter(|part| part.as_os_str() != ".").count();
-    input::is_same_file(from, to)
-        || to.ancestors().nth(depth).is_some_and(|base| input::is_same_file(Path::new("."), base))
+/// Describes a service that is in its new directory now, and leaves it when a link is switched.
+fn describe_link(service: &str, from: &Path, to: &Path) -> String {
+    let from = std::path::absolute(from).unwrap_or_else(|_| to.to_owned());
+    let from: PathBuf = from.components().collect();
+    format!(
+        "  {service}, as soon as a symbolic link in {} is switched; write {} to stay, or {} to follow the link",
+        to.display(),
+        line_for(&from),
+        line_for(to)
+    )
 }
 
 fn describe(service: &str, from: &Path, to: &Path) -> String {

@@ -185,14 +185,56 @@ fn an_upgrade_names_the_oneshots_that_are_no_longer_retried_once() {
     bed.stop();
 }
 
-#[test]
-fn an_upgrade_sees_through_a_link_to_the_directory_of_woodward() {
-    let bed = Bed::new();
-    bed.write("t.toml", &format!("{SLEEPER}[[child]]\nid = 'b'\ncommand = 'true'\nautostart = false\nworking_directory = 'later'\n"));
-    symlink(".", bed.path().join("current")).expect("a link");
-    let bed = up(bed, &["current/t.toml"]);
+/// Runs a tree from inside the link `current`, which points to the first of two releases.
+fn up_through_link() -> Bed {
+    let mut bed = Bed::new();
+    for release in ["r1", "r2"] {
+        fs::create_dir(bed.path().join(release)).expect("a directory");
+        bed.write(&format!("{release}/t.toml"), SLEEPER);
+    }
+    let current = bed.path().join("current");
+    symlink("r1", &current).expect("a link");
 
+    bed.run_with(&[current.join("t.toml")], |command| command.current_dir(&current));
+    bed.wait_until_up();
+    bed
+}
+
+#[test]
+fn an_upgrade_fails_if_a_switch_of_a_link_would_move_a_service() {
+    let bed = up_through_link();
+    pretend_earlier_defaults(&bed);
+
+    let refused = bed.client(&["upgrade"]);
+    let text = String::from_utf8_lossy(&refused.stderr);
+    let line = |name: &str| format!("working_directory = \"{}/{name}\"", bed.path().display());
+    assert!(!refused.status.success(), "{text}");
+    assert!(text.contains(&format!("{} to stay, or {}", line("r1"), line("current"))), "{text}");
+
+    bed.write("r1/t.toml", &format!("{SLEEPER}{}\n", line("current")));
+    bed.client_ok(&["apply"]);
     pretend_earlier_defaults(&bed);
     bed.client_ok(&["upgrade"]);
+    bed.stop();
+}
+
+#[test]
+fn an_apply_notes_that_the_default_directory_of_a_running_service_was_replaced() {
+    let bed = up_through_link();
+    let apply = || {
+        let output = bed.client(&["apply"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    assert!(!apply().contains("earlier release"));
+
+    let current = bed.path().join("current");
+    fs::remove_file(&current).and_then(|()| symlink("r2", &current)).expect("a link");
+    let text = apply();
+    assert!(text.contains("t/a was started in an earlier release"), "{text}");
+
+    bed.client_ok(&["restart", "a"]);
+    assert_eq!(directory_of(&bed, "t/a"), bed.path().join("r2"));
+    assert!(!apply().contains("earlier release"));
     bed.stop();
 }

@@ -2,8 +2,10 @@
 //! directory behind.
 //!
 //! A process keeps its directory when a link to it is switched. A restart of such a service
-//! therefore starts the earlier release again.
+//! therefore starts the earlier release again. A service with the default directory has the opposite
+//! surprise: its next start follows the link, and leaves its data behind.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +16,9 @@ use crate::util::input;
 
 pub(super) const REMEDY: &str =
     "to load the new code, set working_directory = \"${dir}\" and run woodward apply";
+
+pub(super) const WARNING_OF_MOVE: &str = "the next start runs in the new directory, without the files that were written to the old one; \
+     move those out of the release, or set working_directory to the directory that has them";
 
 /// What has become of woodward's working directory.
 pub(super) enum LeftBehind {
@@ -62,7 +67,12 @@ fn successor(here: &Path, file: &Path) -> Option<PathBuf> {
         return Some(sibling);
     }
 
-    // systemd sets no `PWD`, but an earlier release also shows by its own copy of the tree file.
+    // systemd sets no `PWD`.
+    successor_by_copy(here, file)
+}
+
+/// Like [`successor`], but recognizes an earlier release by its own copy of the tree file.
+fn successor_by_copy(here: &Path, file: &Path) -> Option<PathBuf> {
     let file = input::resolved(file.parent()?).join(file.file_name()?);
     let shared = here.ancestors().find(|above| file.starts_with(above))?;
     let mut own = here.strip_prefix(shared).ok()?.components();
@@ -83,4 +93,28 @@ fn successor(here: &Path, file: &Path) -> Option<PathBuf> {
 pub(super) fn find(file: &Path) -> Option<LeftBehind> {
     let Ok(here) = std::env::current_dir() else { return Some(LeftBehind::Deleted) };
     successor(&here, file).map(|by| LeftBehind::Replaced { here, by })
+}
+
+/// Returns the `services` whose process is still in an earlier release of the tree file `file`,
+/// grouped by a clause that names both directories. It blocks on the file system.
+pub(super) fn find_services(
+    file: &Path,
+    services: &[(String, i32)],
+) -> BTreeMap<String, Vec<String>> {
+    let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    if !file.ancestors().skip(1).any(Path::is_symlink) {
+        return found;
+    }
+
+    let mut successors: BTreeMap<PathBuf, Option<PathBuf>> = BTreeMap::new();
+    for (path, pid) in services {
+        let Ok(here) = PathBuf::from(format!("/proc/{pid}/cwd")).read_link() else { continue };
+        let by = successors.entry(here.clone()).or_insert_with(|| successor_by_copy(&here, file));
+        if let Some(by) = by {
+            let (here, by) = (here.display(), by.display());
+            let change = format!("the working directory is {here}, which {by} has replaced");
+            found.entry(change).or_default().push(path.clone());
+        }
+    }
+    found
 }

@@ -109,6 +109,28 @@ impl Handle {
                 continue;
             };
             let file: Arc<std::path::Path> = source.file.as_path().into();
+
+            // An apply restarts a service with `files` when the link has moved.
+            let services: Arc<[(String, i32)]> = {
+                let view = self.states();
+                plan.workers_within(top)
+                    .filter(|it| it.has_default_directory && !it.oneshot && it.files.is_empty())
+                    .filter_map(|it| Some((it.path.to_string(), view.row(&it.path)?.pid?)))
+                    .collect()
+            };
+            if !services.is_empty() {
+                let file = file.clone();
+                let find = move || earlier_release::find_services(&file, &services);
+                let find = hang::in_background("replaced directories", &[], find);
+                let found = tokio::time::timeout(TIMEOUT, find).await.unwrap_or_default();
+                all.extend(found.into_iter().map(|(change, paths)| ChangedCode {
+                    paths,
+                    change: hide(plan.secrets(), &change),
+                    remedy: Some(earlier_release::WARNING_OF_MOVE.to_owned()),
+                    steps: Vec::new(),
+                }));
+            }
+
             let find =
                 hang::in_background("changed code", &[], move || earlier_release::find(&file));
             let Ok(Some(left_behind)) = tokio::time::timeout(TIMEOUT, find).await else { continue };
