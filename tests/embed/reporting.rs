@@ -115,7 +115,7 @@ async fn a_failed_cleanup_is_logged_as_a_warning() {
     let running = Builder::new(Supervisor::new("t").child(dome)).start().await.expect("it starts");
     assert!(running.ready().await);
 
-    assert_eq!(running.stop().await, Ok(TreeEnd::Shutdown));
+    assert_eq!(running.stop().await, Ok(TreeEnd::Stopped));
 
     let log = collector.0.lock().expect("the log is intact").clone();
     assert!(

@@ -225,19 +225,16 @@ fn a_failed_start_returns_its_reason_and_its_own_output() {
 #[test]
 fn a_no_wait_request_still_reports_a_refusal() {
     let served = TestServer::start(TREE);
-    check(&served.socket, "POST /v1/hold?path=t/a", "200", "\"problem\":null");
-    let start = "POST /v1/start?path=t/a&no_wait=true";
-    check(&served.socket, start, "200", "\"hint\":\"woodward release t/a\"");
-
-    check(&served.socket, "POST /v1/release?path=t/a", "200", "\"problem\":null");
-    check(&served.socket, start, "200", "\"problem\":null");
+    let restart = "POST /v1/restart?path=t/a&no_wait=true";
+    check(&served.socket, restart, "200", "\"hint\":\"woodward start t/a\"");
+    check(&served.socket, "POST /v1/start?path=t/a&no_wait=true", "200", "\"problem\":null");
 }
 
 #[test]
 fn an_instance_with_missing_arguments_is_a_usage_error() {
     let served = TestServer::start(
         "id = 't'\n[[child]]\nid = 'pool'\nstrategy = 'simple_one_for_one'\n\
-         [[child.child]]\nid = 'w'\ncommand = ['sleep', '${arg.seconds}']\n",
+         [child.template]\nid = 'w'\ncommand = ['sleep', '${arg.seconds}']\n",
     );
     check(&served.socket, "POST /v1/start?path=t/pool&arg.x=1", "200", "\"code\":64");
 }

@@ -266,7 +266,7 @@ fn print_notices(events: &[FactLine]) {
 fn print_storage_warnings(target: &Target) {
     let Ok(client) = target.client() else { return };
     for text in client.endpoints().iter().flat_map(|endpoint| &endpoint.daemon.warnings) {
-        report::print_stderr(format_args!("warning: {}", printable(&text)));
+        report::print_stderr(format_args!("warning: {}", printable(text)));
     }
 }
 

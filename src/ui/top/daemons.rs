@@ -233,7 +233,9 @@ mod tests {
                 let _ = stream.read(&mut [0; 4096]);
                 // Every request gets a different row. For the usage request this is not a valid
                 // response.
-                let body = serde_json::to_string(&[blank(&format!("b/{n}"))]).unwrap();
+                let mut row = serde_json::to_value(blank(&format!("b/{n}"))).unwrap();
+                row["condition"] = "stopped".into();
+                let body = serde_json::to_string(&[row]).unwrap();
                 let _ = write!(
                     stream,
                     "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",

@@ -12,7 +12,7 @@ fn responses(path: &str) -> Told {
         "path": path, "kind": "service", "state": "parked", "pid": null, "generation": 3, "restarts": 2,
         "since": "2026-11-21T00:00:00.000Z", "reason": null, "held": null, "next": null, "exit": null,
         "strategy": null, "limit": {"used": 2, "intensity": 5, "period": 60}, "waits_for": null,
-        "dropped_lines": 7, "status_text": null, "health": null,
+        "dropped_lines": 7, "status_text": null, "health": null, "condition": "failed",
     });
     let usage = serde_json::json!([{
         "path": path, "generation": 3, "restarts": {"signal": 2, "manual": 1}, "ready_ms": 1500,

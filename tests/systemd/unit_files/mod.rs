@@ -23,8 +23,9 @@ const STOCK: &str = "/usr/lib/systemd/system";
 
 /// The packages whose units are read. `tests/needs` installs them, whereas the other units in
 /// `STOCK` differ from host to host.
-const PACKAGES: [&str; 8] = [
+const PACKAGES: [&str; 9] = [
     "dbus",
+    "dbus-system-bus-common",
     "e2fsprogs",
     "nginx-common",
     "openssh-server",
