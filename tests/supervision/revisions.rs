@@ -372,16 +372,21 @@ fn taking_back_only_a_failed_apply_restores_its_passwords_unasked() {
 
 #[test]
 fn a_failed_attempt_at_the_live_revision_does_not_go_further_back() {
-    let bed = start("");
+    let mut bed = prepare(
+        "order = 'dependencies'\n[[child]]\nid = 'tls'\ncredentials.key = '${dir}/key'\nready.log = 'good'\n\
+         command = ['sh', '-c', 'grep good $CREDENTIALS_DIRECTORY/key && exec sleep 1000']",
+    );
+    bed.write("key", "good\n");
+    run(&mut bed);
     apply(&bed, &["--var", "r=v2"], 0);
-    let broken = bed.write("v2.broken", "");
-    assert_eq!(bed.client(&["restart", "web"]).status.code(), Some(1));
 
+    bed.write("key", "bad\n");
     let text = apply(&bed, &["--rollback"], 1);
     assert!(text.contains("no rollback was done"), "{text}");
-    std::fs::remove_file(broken).expect("the file is there");
+
+    bed.write("key", "good\n");
     assert!(bed.client_ok(&["rollback"]).contains("going back to revision 2"));
-    assert_eq!(served(&bed), "v1 v2 v2 v2 v2");
+    assert_eq!([served(&bed), bed.state("t/tls")], ["v1 v2", "up"]);
     bed.stop();
 }
 
