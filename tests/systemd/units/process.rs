@@ -334,7 +334,7 @@ fn each_process_gets_the_settings_from_its_tree() {
 
 const INSTANCES: &str = r#"
 id = "i"
-defaults = { shutdown = "5m" }
+defaults = { shutdown = "5m", working_directory = "/" }
 [vars]
 instance = 0
 base = 0
