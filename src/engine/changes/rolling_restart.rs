@@ -16,7 +16,6 @@ use crate::interface::event::{Gen, PathId};
 use crate::interface::fact::{ByApply, Incident, What};
 use crate::interface::spec::Strategy;
 use crate::ordering::listed::Op;
-use crate::ordering::progress::Attempts;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::plan::SupervisorSpec;
@@ -297,12 +296,12 @@ impl Engine {
             .relies_on(self.child[child_index].path)
             .into_iter()
             .filter_map(|id| self.paths[id].child);
-        let is_stuck_in_list = || {
-            self.step_before(child_index).or_else(|| self.service_before(child_index)).is_some()
-                && self.find_progress(vec![self.child[child_index].path], Attempts::All).is_none()
-        };
-        is_down(child_index)
-            || self.child[child_index].state == ChildStatus::Waiting && is_stuck_in_list()
+        // These are the steps and services that the listed order puts in its way.
+        let mut in_its_way = std::iter::successors(Some(child_index), |&it| {
+            let is_waiting = self.child[it].state == ChildStatus::Waiting;
+            is_waiting.then(|| self.step_before(it).or_else(|| self.service_before(it)))?
+        });
+        in_its_way.any(is_down)
             || self.child[child_index].is_held_back() && self.stays_down_without(child_index, None)
             || self.child[child_index].state == ChildStatus::Waiting
                 && needed.any(|other| self.child[other].node == node && is_down(other))

@@ -88,9 +88,9 @@ impl Engine {
         })
     }
 
-    /// Has the supervisors below this one examine the starts and the rolling restarts of an apply
-    /// again.
-    fn review_applies_below(&mut self, node_index: NodeIndex) {
+    /// Has the supervisors below this one examine their rolling restarts again, which stall when a
+    /// step fails. If a step `may_be_over`, they also examine the starts of an apply.
+    fn review_applies_below(&mut self, node_index: NodeIndex, may_be_over: bool) {
         let nested: Vec<NodeIndex> =
             self.children(node_index).filter_map(|it| self.child[it].sub).collect();
         for below in nested {
@@ -98,11 +98,11 @@ impl Engine {
                 self.wake(below);
             }
             for child_index in self.list_children(below) {
-                if self.is_due_for_apply(child_index) {
+                if may_be_over && self.is_due_for_apply(child_index) {
                     self.review_start(child_index);
                 }
             }
-            self.review_applies_below(below);
+            self.review_applies_below(below, may_be_over);
         }
     }
 
@@ -125,9 +125,7 @@ impl Engine {
                 }
             }
         }
-        if step.is_none() || before != step {
-            self.review_applies_below(node_index);
-        }
+        self.review_applies_below(node_index, step.is_none() || before != step);
         if !is_listed || !self.is_restarted_alone(node_index) {
             return false;
         }
