@@ -68,7 +68,8 @@ impl TestServer {
                 let tree = TestRuntime::start(&tree).await;
                 tree.wait("the root", |handle| {
                     let view = handle.view();
-                    view.rows().next().is_some_and(|root| root.state == crate::embed::State::Up)
+                    let up = crate::record::view::State::Up;
+                    view.rows().next().is_some_and(|root| root.state == up)
                 })
                 .await;
                 started.send(tree.handle.clone()).unwrap();
