@@ -303,8 +303,9 @@ mod tests {
     #[test]
     fn every_fuzz_target_accepts_its_seeds() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
-        let is_ours =
-            |target: &Path| fs::read_to_string(target).unwrap().contains("woodward::internal::fuzz::");
+        let is_ours = |target: &Path| {
+            fs::read_to_string(target).unwrap().contains("woodward::internal::fuzz::")
+        };
         let targets =
             fs::read_dir(root.join("targets")).unwrap().map(|entry| entry.unwrap().path());
         assert_eq!(targets.filter(|target| is_ours(target)).count(), TARGETS.len());

@@ -101,7 +101,8 @@ impl Installation {
             bundle.named.iter().map(|(name, it)| (normalize(&dir.join(name)), it.clone()));
         let overlay = Arc::new(staged::Staged::new(&file, staged.clone(), listings.collect()));
         let options = overlay.options(applied.options(), Hashing::Strict);
-        let reading = tree::read_without_keys(&file, &Options { vars, ..options }).admit(&file, |_| Vec::new());
+        let reading = tree::read_without_keys(&file, &Options { vars, ..options })
+            .admit(&file, |_| Vec::new());
         let plan = reading.into_result().map(|(plan, _)| plan).map_err(|all| {
             let errors = all.iter().filter(|one| one.severity == Severity::Error);
             let details: String = errors.map(|error| format!("\n{error}")).collect();

@@ -54,7 +54,6 @@ use crate::util::task::spawn;
 pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{RevisionEntry, stored_revisions};
-pub(crate) use store::stored_users;
 use machine::{
     Cause, Change, ChangeFault, ChangeInput, Configuration, Effect, Machine, Order, Origin, Phase,
     Role, Subject, Undo,
@@ -62,6 +61,7 @@ use machine::{
 pub(crate) use report::{Outcome, Refusal};
 pub(crate) use revisions::Revisions;
 use store::Snapshot;
+pub(crate) use store::stored_users;
 use watch::Watch;
 
 /// The least time that a new daemon has to look at a change whose timeout expired while no daemon

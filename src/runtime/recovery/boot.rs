@@ -21,8 +21,8 @@ use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Kind, Row, blank};
 use crate::runtime::Handle;
 use crate::runtime::apply::Applier;
-use crate::runtime::plans::set;
 use crate::runtime::changes::stored_users;
+use crate::runtime::plans::set;
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::status::compact_view::CompactRow;
 use crate::tree::syntax::head;
@@ -207,7 +207,8 @@ impl<'a> NextStart<'a> {
         vars.retain(|(name, _)| !obsolete.contains(name) || is_saved_now(name));
 
         let reading = tree::read_without_keys(file, &Options { vars, ..options.clone() });
-        let loaded = reading.admit(installed, |id| stored_users(self.saved, file, id)).into_result();
+        let loaded =
+            reading.admit(installed, |id| stored_users(self.saved, file, id)).into_result();
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {
             let first =
                 diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);

@@ -171,7 +171,8 @@ impl Reading {
         earlier: impl FnOnce(&str) -> Vec<WorkerPlan>,
     ) -> Reading {
         let Some(plan) = &self.plan else { return self };
-        let earlier = if self.admission.guards_files() { earlier(&plan.tree.id) } else { Vec::new() };
+        let earlier =
+            if self.admission.guards_files() { earlier(&plan.tree.id) } else { Vec::new() };
 
         let refusals = self.admission.refusals(plan, given, &earlier);
         if !refusals.is_empty() {

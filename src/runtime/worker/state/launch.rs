@@ -281,10 +281,7 @@ impl WorkerState {
     }
 
     /// Returns `planned` with the variables of [`WorkerState::keep_inherited`], if there are any.
-    fn with_inherited(
-        &self,
-        planned: &[(String, String)],
-    ) -> Option<Vec<(String, String)>> {
+    fn with_inherited(&self, planned: &[(String, String)]) -> Option<Vec<(String, String)>> {
         let mut all = self.lock().rare.as_ref()?.inherited.clone();
         if all.is_empty() {
             return None;
