@@ -54,7 +54,7 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
 
 #[test]
 fn sweep_stops_only_unsupervised_processes_as_root() {
-    let leftover = "[[child]]\nid = \"c\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; setsid sleep 1000 & exec sleep 1000\"]\n";
+    let leftover = "[[child]]\nid = \"c\"\nshutdown = \"1s\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; setsid sleep 1000 & exec sleep 1000\"]\n";
     let mut bed = Bed::up(&(stable_tree(&["a", "b"]) + leftover));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let sweep = |bed: &Bed| {

@@ -17,8 +17,12 @@ pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
     };
     replay_records(&[], data);
 
-    let records: Vec<LogRecord> =
+    let mut records: Vec<LogRecord> =
         lines.iter().filter_map(|line| serde_json::from_slice(line).ok()).collect();
+    // A daemon converts the fields of earlier releases before it writes a record again.
+    for record in &mut records {
+        record.annotations = record.annotations.drain(..).map(|it| it.migrated()).collect();
+    }
     let state = replay_records(&records, &[]);
     let mut direct = RestoredState::default();
     for record in records {
