@@ -332,9 +332,10 @@ fn the_sources_have_no_todo_or_debug_markers() {
         let marked = s.text.lines().enumerate().filter_map(|(n, line)| {
             Some((n + 1, format!("{} is left", marks.iter().find(|m| line.contains(**m))?)))
         });
-        // Code that only the full build uses is not dead.
+        // Code that only a build with more features uses is not dead.
         let dead = s.unwrapped_code().into_iter().filter(|(_, line)| {
-            line.contains("allow(dead_code") && !line.contains("cfg_attr(not(feature = \"full\")")
+            let is_conditional = line.contains("cfg_attr(") && line.contains("feature = \"full\"");
+            line.contains("allow(dead_code") && !is_conditional
         });
         marked.chain(dead.map(|(n, _)| (n, "allow(dead_code is left".into()))).collect()
     });
