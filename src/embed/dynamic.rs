@@ -14,7 +14,7 @@ use super::job::JobValue;
 use super::last_output::with_output;
 use super::stops::{Role, StopFailure, failure_of_exit};
 use super::work::note_error;
-use super::{AnyChild, BuildError, Control, Event, Refused, Reply, child};
+use super::{AnyChild, BuildError, Control, Event, Refused, RefusedKind, Reply, child};
 use crate::record::format::{leaf, span};
 use crate::record::state::Cause;
 use crate::runtime::InstanceError;
@@ -253,9 +253,10 @@ impl Control {
         role: Role,
     ) -> Result<ChildHandle, Refused> {
         self.note_call().await;
-        let supervisor = &self.resolve("add a child to", supervisor)?;
-        let mut branch = child::to_branch(&child, supervisor)
-            .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+        let supervisor = &self.resolve("add a child to", supervisor).await?;
+        let invalid =
+            |BuildError { path, why }| Refused::new(RefusedKind::Invalid, "start", &path, why);
+        let mut branch = child::to_branch(&child, supervisor).map_err(invalid)?;
         // The branch must be the only owner of the child's functions, which are dropped on their
         // own thread.
         drop(child);
@@ -267,7 +268,7 @@ impl Control {
         require_registered(&branch.workers, |name| {
             own_checks.contains(name) || tasks.has_check(name)
         })
-        .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+        .map_err(invalid)?;
 
         let (id, after) =
             branch.child.as_ref().map(|it| (it.id.clone(), it.after.clone())).unwrap_or_default();
@@ -279,9 +280,9 @@ impl Control {
 
         let added = match self.await_dependencies(supervisor, &after).await {
             Ok(()) => self.add("start", supervisor, NewChild::Branch(Box::new(branch)), role).await,
-            Err(why) => {
+            Err((kind, why)) => {
                 drop(branch);
-                Err(Refused { verb: "start", path: path.clone(), why })
+                Err(Refused::new(kind, "start", &path, why))
             }
         };
         if added.is_err() {
@@ -292,7 +293,11 @@ impl Control {
 
     /// Waits until the siblings named in a new child's `after` are ready. Only a supervisor in
     /// dependency order does that itself.
-    async fn await_dependencies(&self, supervisor: &str, after: &[Box<str>]) -> Result<(), String> {
+    async fn await_dependencies(
+        &self,
+        supervisor: &str,
+        after: &[Box<str>],
+    ) -> Result<(), (RefusedKind, String)> {
         if after.is_empty() || self.status().row(supervisor).is_none_or(|row| row.order.is_some()) {
             return Ok(());
         }
@@ -300,7 +305,8 @@ impl Control {
         for id in after {
             let path = format!("{supervisor}/{id}");
             if self.status().row(&path).is_none() {
-                return Err(format!("it must start after {id:?}, which does not exist"));
+                let why = format!("it must start after {id:?}, which does not exist");
+                return Err((RefusedKind::Invalid, why));
             }
 
             let mut goal = Goal { retries: Retries::Until(u64::MAX), ..Goal::start(&path, &[]) };
@@ -308,7 +314,8 @@ impl Control {
             goal.affected.children.insert(path.clone(), None);
             let judge = Judge::new(goal, Phase::CarriedOut);
             if let Some(Err(unmet)) = self.verdict(judge, &path, Duration::ZERO).await {
-                return Err(format!("its dependency {}", self.describe_unmet(&unmet, "")));
+                let why = format!("its dependency {}", self.describe_unmet(&unmet, ""));
+                return Err((RefusedKind::Blocked, why));
             }
         }
         Ok(())
@@ -373,7 +380,7 @@ impl Control {
     ) -> Result<ChildHandle, Refused> {
         self.note_call().await;
         let verb = "start an instance of";
-        let supervisor = &self.resolve(verb, supervisor)?;
+        let supervisor = &self.resolve(verb, supervisor).await?;
         let arguments: Vec<(String, String)> = arguments
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -444,7 +451,7 @@ impl Control {
         reply: impl Future<Output = Result<Reply, InstanceError>>,
         mut events: broadcast::Receiver<Arc<Event>>,
     ) -> Result<(), Refused> {
-        let refused = |why: String| Refused { verb, path: path.to_owned(), why };
+        let refused = |kind, why: String| Refused::new(kind, verb, path, why);
 
         // The engine does not reply while the child waits for a dependency that stays down.
         let goal = || Goal::start(path, &[]);
@@ -455,13 +462,13 @@ impl Control {
             reply = reply => match reply {
                 Ok(reply) => Ok(reply),
                 Err(InstanceError::Closed(closed)) => Err(closed),
-                Err(InstanceError::Arguments { why, .. }) => return Err(refused(why)),
+                Err(InstanceError::Arguments { why, .. }) => return Err(refused(RefusedKind::Invalid, why)),
             },
             Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY), if path != supervisor => {
                 let why = self.describe_unmet(&unmet, path);
                 // If this fails, the child is already gone.
                 let _ = self.terminate_and_delete(supervisor, leaf(path)).await;
-                return Err(refused(why));
+                return Err(refused(RefusedKind::Blocked, why));
             }
         };
         self.reply_to_result(verb, path, reply, &mut events)?;
@@ -475,7 +482,9 @@ impl Control {
         match self.handle.final_run(child, path).await {
             Some(run) => {
                 let lines = run.last_lines();
-                goal().judge_end(path, run).map_err(|early| refused(with_output(early, &lines)))
+                goal()
+                    .judge_end(path, run)
+                    .map_err(|early| refused(RefusedKind::StartFailed, with_output(early, &lines)))
             }
             None => verdict,
         }

@@ -170,6 +170,7 @@ mod job;
 mod last_output;
 mod linked;
 mod mailbox;
+mod refused;
 mod running;
 mod signals;
 mod stops;
@@ -202,8 +203,9 @@ pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
 pub use details::{
     ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle,
     Condition, Event, Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost,
-    Order, Output, OwnCheck, ReadError, Refused, Reply, Resources, Row, Sandbox, StartError,
-    Statuses, Stop, StopFailure, TreeEnd, TreeError, Verb, View, Worker, WorkerPlan, error_chain,
+    Order, Output, OwnCheck, ReadError, Refused, RefusedKind, Reply, Resources, Row, Sandbox,
+    StartError, Statuses, Stop, StopFailure, TreeEnd, TreeError, Verb, View, Worker, WorkerPlan,
+    error_chain,
 };
 
 pub mod details {
@@ -216,12 +218,13 @@ pub mod details {
     pub use super::actor_handle::ActorError;
     pub use super::check::{Checks, Condition, OwnCheck};
     pub use super::child::{AnyChild, BuildError, Worker};
-    pub use super::control::{Refused, Statuses};
+    pub use super::control::Statuses;
     pub use super::dynamic::{ChildError, ChildHandle};
     pub use super::end::TreeError;
     pub use super::events::Events;
     pub use super::file::ReadError;
     pub use super::job::JobError;
+    pub use super::refused::{Refused, RefusedKind};
     pub use super::running::{Lost, StartError};
     pub use super::stops::{FailedStop, StopFailure};
     pub use crate::plan::{Check, Health, KillMode, Output, Resources, Sandbox, Stop, WorkerPlan};

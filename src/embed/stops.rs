@@ -12,6 +12,7 @@ use super::{Control, Event, last_output};
 use crate::plan::ChildPath;
 use crate::record::Observer;
 use crate::record::events::kinds::EventKind;
+use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::runtime::embedding::dynamic::AddedChild;
 use crate::runtime::embedding::task::Tasks;
@@ -32,8 +33,10 @@ pub struct FailedStop {
     pub cause: StopFailure,
     /// The number of messages that were left in an actor's mailbox.
     pub dropped_messages: u64,
-    /// The last output of a process that has crashed or was killed.
+    /// The last output of a process that has crashed or was killed, or whose stop command has
+    /// failed.
     last_lines: Vec<String>,
+    is_stop_command: bool,
 }
 
 fn describe_dropped(count: u64) -> String {
@@ -51,7 +54,8 @@ pub enum StopFailure {
     /// The child returned this error, panicked, or exited with this status while it was stopping.
     #[error("{0}")]
     Crashed(String),
-    /// The service's stop command or one of its hooks failed in this way.
+    /// The service's stop command or one of its hooks failed in this way. The stop command of a
+    /// service that was not ready or was unhealthy does not count.
     #[error("{0}")]
     Hook(String),
     /// The child was killed, after its shutdown timeout or at a second signal. With `BrutalKill`,
@@ -142,6 +146,18 @@ impl Stops {
         selected.map(|(failure, _)| failure.clone()).collect()
     }
 
+    /// Returns the number of the latest event.
+    pub(super) fn last_event(&self) -> u64 {
+        self.ledger.locked().last_event
+    }
+
+    /// Returns the first stop command at or below `path` that has failed after the event `known`.
+    pub(super) fn failed_command(&self, path: &str, known: u64) -> Option<FailedStop> {
+        let ledger = self.ledger.locked();
+        let mut later = ledger.failures.range(known + 1..).map(|(_, (failure, _))| failure);
+        later.find(|failure| failure.is_stop_command && is_within(&failure.path, path)).cloned()
+    }
+
     /// Follows whether the root is stopping or has stopped, other than for a restart.
     pub(super) fn is_ending(&self) -> watch::Receiver<bool> {
         self.ledger.locked().is_ending.subscribe()
@@ -204,10 +220,12 @@ struct StopLedger {
     /// Whether the next stop of the root is part of a restart.
     is_restarting: bool,
     gave_up: Option<Cause>,
+    last_event: u64,
 }
 
 impl StopLedger {
     fn observe(&mut self, event: &Event) {
+        self.last_event = event.seq;
         if !event.path.is_empty() && !event.path.contains('/') {
             self.observe_root(event);
         }
@@ -218,7 +236,9 @@ impl StopLedger {
                 self.stopping.insert(event.path.clone());
             }
             EventKind::Blocked => self.add(event, StopFailure::Abandoned),
-            EventKind::HookFailed => self.add(event, StopFailure::Hook(event.text.clone())),
+            EventKind::HookFailed if event.marks().fails_stop || !event.marks().stop_command => {
+                self.add(event, StopFailure::Hook(event.text.clone()));
+            }
             EventKind::Ended | EventKind::StartFailed => {
                 let root = ChildPath::new(&event.path).tree();
                 let is_before_its_turn =
@@ -278,7 +298,9 @@ impl StopLedger {
         }
         self.numbers.insert(event.path.clone(), event.seq);
         let last_lines = last_output::texts(&event.last_lines());
-        let failure = FailedStop { path: event.path.clone(), cause, dropped_messages, last_lines };
+        let is_stop_command = event.marks().stop_command;
+        let path = event.path.clone();
+        let failure = FailedStop { path, cause, dropped_messages, last_lines, is_stop_command };
         self.failures.insert(event.seq, (failure, role));
 
         if self.failures.len() > MAX_FAILURES

@@ -126,7 +126,7 @@ pub(super) async fn note_call() {
 }
 
 impl Control {
-    fn is_ending_or_lost(&self) -> bool {
+    pub(super) fn is_ending_or_lost(&self) -> bool {
         *self.stops.is_ending().borrow() || self.supervised.has_changed().is_err()
     }
 

@@ -191,7 +191,7 @@ fn a_stuck_queue_does_not_keep_stops_from_timing_out() {
         "the first 250 ms in the queue do not count"
     );
     kill(bed.keeper_pid(), libc::SIGCONT);
-    assert!(stop.wait().expect("it ends").success());
+    assert_eq!(stop.wait().expect("it ends").code(), Some(1), "the stop commands were killed");
     bed.stop();
 }
 

@@ -7,6 +7,7 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
 use crate::support::bed::{Bed, is_alive, kill};
+use crate::support::console::failure;
 
 /// A generous shutdown timeout, for tests that check what a service does while it stops.
 const LONG_SHUTDOWN: &str = "shutdown = \"30s\"";
@@ -70,7 +71,7 @@ fn an_asynchronous_stop_command_is_followed_by_a_signal_only_if_it_fails_or_has_
         let keys = format!("shutdown = '2h'\nstop = {{ command = '{command}', wait = '{wait}' }}");
         let bed = Bed::up(&service(QUITS_ON_REQUEST, &keys));
 
-        bed.client_ok(&["stop", "t/s"]);
+        assert_eq!(bed.client(&["stop", "t/s"]).status.success(), command != "false");
         assert_eq!(bed.read("log"), log, "{command}");
         bed.stop();
     }
@@ -127,13 +128,67 @@ fn a_stop_command_that_takes_too_long_is_killed() {
     let command = "kill $MAINPID; sleep 1000";
     let keys = format!("shutdown = \"300ms\"\nstop.command = [\"sh\", \"-c\", {command:?}]");
     let bed = Bed::up(&service("touch up; exec sleep 1000", &keys));
-    bed.client_ok(&["stop", "t/s"]);
+    let (code, error) = failure(&bed.client(&["stop", "t/s"]));
+    assert!(code == Some(1) && error.contains("did not stop cleanly: stop command sh"), "{error}");
     assert_eq!(bed.state("t/s"), "stopped");
     assert!(
         bed.leftovers().iter().all(|line| !line.contains("sleep 1000")),
         "{:?}",
         bed.leftovers()
     );
+    bed.stop();
+}
+
+const JAMS: &str = "stop.command = ['sh', '-c', 'echo the shutter is jammed >&2; exit 3']";
+
+#[test]
+fn a_failed_stop_command_fails_stop_and_shutdown_but_not_a_restart() {
+    // The service's own last lines must not displace those of its stop command.
+    let script = "trap 'seq 10; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
+    let mut bed = Bed::up(&service(script, JAMS));
+    let assert_explained = |bed: &Bed, path: &str| {
+        let why = bed.client_ok(&["why", path]);
+        assert!(why.contains("stop command sh: exit 3") && why.contains("is jammed"), "{why}");
+    };
+    let assert_fails = |bed: &Bed, command: &[&str]| {
+        let output = bed.client(command);
+        let (code, error) = failure(&output);
+        let cause = "t/s is down, but did not stop cleanly: stop command sh: exit 3";
+        assert!(code == Some(1) && error.contains(cause), "{output:?}");
+        assert!(format!("{output:?}").contains("is jammed"), "{output:?}");
+    };
+
+    bed.client_ok(&["restart", "t/s"]);
+    assert_explained(&bed, "t/s");
+
+    let pid = bed.pid("t/s");
+    assert_fails(&bed, &["stop", "t/s"]);
+    assert!(!is_alive(pid));
+    assert_explained(&bed, "t/s");
+    assert_explained(&bed, "t");
+    bed.client_ok(&["stop", "t/s"]);
+
+    bed.client_ok(&["start", "t/s"]);
+    assert_fails(&bed, &["shutdown"]);
+    assert!(bed.wait_for_exit().success());
+    assert_explained(&bed, "t/s");
+}
+
+#[test]
+fn a_failed_stop_command_does_not_count_if_the_service_was_not_ready_or_was_unhealthy() {
+    let bed = Bed::started(&service("touch began; exec sleep 1000", JAMS));
+    bed.wait("the service", |bed| bed.path().join("began").exists());
+    let output = bed.client_ok(&["stop", "t/s"]);
+    assert!(output.contains("exit 3; ignored, because the service was not ready"), "{output}");
+    bed.stop();
+
+    let health = "health = { exec = ['test', '!', '-e', 'sick'], every = '100ms', misses = 1, \
+                  action = 'report' }";
+    let bed = Bed::up(&service("touch up; exec sleep 1000", &format!("{JAMS}\n{health}")));
+    bed.write("sick", "");
+    bed.wait("the report", |bed| bed.client_ok(&["events", "--json"]).contains("it keeps running"));
+    let output = bed.client_ok(&["stop", "t/s"]);
+    assert!(output.contains("exit 3; ignored, because the service was unhealthy"), "{output}");
     bed.stop();
 }
 

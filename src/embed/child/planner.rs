@@ -156,6 +156,9 @@ impl Planner {
                 if child.kind.0.plan.command.is_empty() {
                     return Err(BuildError { path, why: "its command is empty".to_owned() });
                 }
+                if child.kind.0.plan.stop.command.as_ref().is_some_and(Vec::is_empty) {
+                    return Err(BuildError { path, why: "its stop command is empty".to_owned() });
+                }
                 child.spec(self.worker(path, child, &child.kind.0)?)
             }
             AnyChild::Task(child) => {

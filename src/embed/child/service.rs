@@ -167,6 +167,29 @@ impl Child<Process> {
         self
     }
 
+    /// Sets a command that runs before the stop signal, for example to park hardware. It is a
+    /// program and its arguments, runs with the service's user, directory and environment, and
+    /// finds the service's PID in `MAINPID`.
+    ///
+    /// The command runs at every stop and restart, and after the death of this program, but not
+    /// after a crash of the service. Its time counts toward the [`shutdown`](Child::shutdown)
+    /// timeout.
+    ///
+    /// If it fails or is killed, the service is still stopped, and then
+    /// [`stop_child`](crate::embed::Control::stop_child) and
+    /// [`finish`](crate::embed::Running::finish) fail with its last output. A restart goes on. The
+    /// failure does not count if the service was not ready or was unhealthy.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["mountd"]).stop_command(["mountctl", "park"]);
+    /// ```
+    pub fn stop_command(self, command: impl IntoIterator<Item: AsRef<OsStr>>) -> Service {
+        self.plan(|plan| plan.stop.command = Some(command.into_iter().map(plan_text).collect()))
+    }
+
     /// Sets the signal that asks the service to stop. The default is SIGTERM.
     ///
     /// # Examples

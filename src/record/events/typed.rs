@@ -155,6 +155,10 @@ parts! {
         at_exit: bool,
         /// Whether a failed hook is the unmount of a `mount` child.
         unmount: bool,
+        /// Whether a failed hook is the stop command.
+        stop_command: bool,
+        /// Whether that fails a `stop` or `shutdown`, because the service was ready and healthy.
+        fails_stop: bool,
         /// The Docker container that may still be running when woodward exits.
         container: Option<&'a str>,
         /// For a loss, the time at which its problem closes.

@@ -92,6 +92,16 @@ impl Stream {
         self.mark(|origin| OutputOrigin { ended: true, ..origin });
     }
 
+    /// Makes the output so far the last lines of a generation that is still running, for an event
+    /// that quotes them.
+    pub(crate) fn catch_up(&self) {
+        for source in self.sources() {
+            if source.reader.locked().catch_up() {
+                self.logger.poll(source.token);
+            }
+        }
+    }
+
     /// Resolves when a line of this generation contains `text`.
     pub async fn wait_for(&self, generation: u64, text: String) {
         let in_one = async |source: &Option<Arc<Source>>| match source {
@@ -270,6 +280,14 @@ impl PipeReader {
             self.marks.push_back((self.pipe.position() + unread, next));
         }
         unread > 0 || self.pending
+    }
+
+    /// See [`Stream::catch_up`]. Returns whether the logger must poll the pipe now.
+    fn catch_up(&mut self) -> bool {
+        let must_poll = self.mark(|origin| origin);
+        let end = (self.pipe.position() + self.pipe.unread().unwrap_or(0)).cast_signed();
+        self.finished = (self.write_origin().generation, self.began, end);
+        must_poll
     }
 
     /// Returns the end of the output of a generation that has just exited, beginning with a whole

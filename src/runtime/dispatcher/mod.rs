@@ -48,6 +48,7 @@ mod service_action;
 mod sockets;
 mod started_files;
 mod starts;
+mod stop_command;
 mod take_over;
 mod timer;
 mod trees;

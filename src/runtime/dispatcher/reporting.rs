@@ -187,6 +187,12 @@ impl Dispatcher {
         if matches!(fact.what, What::Ready | What::Adopted) {
             self.begin_run(fact, *now);
         }
+        // `why` shows the last incident, which must have the failures of the stop's commands.
+        if let What::Asked { .. } = fact.what
+            && let Some(live) = self.live.get_mut(&fact.generation)
+        {
+            live.incident = fact.incident;
+        }
         if is_unexpected_exit(fact.what) {
             self.monitor.suspect_dependencies_of(fact.path);
         }

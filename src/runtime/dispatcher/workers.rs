@@ -36,6 +36,7 @@ pub(super) struct LiveGeneration {
     pub(super) worker: Arc<WorkerState>,
     /// The key of the plan that it runs.
     pub(super) key: Key,
+    /// The incident of its start, and then that of its stop.
     pub(super) incident: Incident,
     pub(super) panics: u32,
     /// What it has been sent to make it stop, as recorded in the state log.
@@ -259,6 +260,9 @@ impl Dispatcher {
                     kind,
                     text,
                 ));
+            }
+            WorkerEvent::StopCommandFailed { why, is_adopted } => {
+                self.record_failed_stop_command(generation, &why, is_adopted)
             }
             WorkerEvent::UnmountFailed(text) => {
                 let path = &live.worker.child.path;

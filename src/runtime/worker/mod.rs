@@ -99,6 +99,8 @@ pub(super) enum WorkerEvent {
     Note(&'static str, String),
     /// The service has not exited within its `stop.wait`, and is about to get the stop signal.
     StopWaitExpired(std::time::Duration),
+    /// The stop command has failed or was killed. It `is_adopted` if an earlier daemon started it.
+    StopCommandFailed { why: String, is_adopted: bool },
     /// Why a `mount` child has not released its disk.
     UnmountFailed(String),
     /// A description of how a `MAINPID=` message was handled.

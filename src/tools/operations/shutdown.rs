@@ -23,6 +23,7 @@ use crate::os::process::started_containers::stop_hint;
 use crate::os::{self, clock};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
+use crate::record::failed_stops::FailedStops;
 use crate::record::format::printable;
 use crate::record::state::ChildState;
 use crate::record::work::{CutWork, WorkAtRisk};
@@ -44,8 +45,8 @@ pub(crate) struct Request<'a> {
     pub(crate) no_wait: bool,
     pub(crate) when_idle: bool,
     pub(crate) json: bool,
-    /// Whether a failed unmount, or a Docker container that may still be running, is an error.
-    /// Other commands only need woodward to exit.
+    /// Whether a failed unmount or stop command, or a Docker container that may still be running,
+    /// is an error. Other commands only need woodward to exit.
     pub(crate) requires_cleanup: bool,
     /// Collects the work that the shutdown cuts short.
     pub(crate) cut: CutWork,
@@ -90,7 +91,7 @@ pub(crate) fn shut_down_with_progress(
 
     let mut progress = ShutdownProgress::default();
     let streamed = follow_shutdown(client, endpoint, request, wait, &mut services, &mut progress);
-    let ShutdownProgress { has_begun, unwritten, containers } = progress;
+    let ShutdownProgress { has_begun, unwritten, containers, failed_stops } = progress;
     if request.no_wait && has_begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());
@@ -139,12 +140,22 @@ pub(crate) fn shut_down_with_progress(
     if let Some(unit) = stopped_unit {
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     }
-    match request.failed_unmount.get() {
-        Some(why) if request.requires_cleanup => Err(Failure::new(Code::Failed, why.clone()).hint(
+    if request.requires_cleanup { require_cleanup(request, &failed_stops) } else { Ok(()) }
+}
+
+/// Fails if an unmount or a stop command has failed.
+fn require_cleanup(request: &Request<'_>, failed_stops: &FailedStops) -> Result<(), Failure> {
+    if let Some(why) = request.failed_unmount.get() {
+        return Err(Failure::new(Code::Failed, why.clone()).hint(
             "if another node of a failover group has taken the disk over, power off this host; otherwise free the disk and unmount it",
-        )),
-        _ => Ok(()),
+        ));
     }
+
+    let Some((mut message, hint)) = failed_stops.describe() else { return Ok(()) };
+    for line in failed_stops.last_lines() {
+        message += &format!("\n  | {}", printable(&line.text));
+    }
+    Err(Failure::new(Code::Failed, message).hint(hint))
 }
 
 /// What the daemon has reported about a shutdown.
@@ -156,11 +167,13 @@ struct ShutdownProgress {
     unwritten: Vec<String>,
     /// The containers that may still be running, each with a clause that describes it.
     containers: BTreeMap<String, String>,
+    failed_stops: FailedStops,
 }
 
 impl ShutdownProgress {
     fn note(&mut self, fact: &FactLine, request: &Request<'_>) {
         let text = || printable(&fact.text).into_owned();
+        self.failed_stops.note(fact);
         if fact.marks().unmount {
             request.failed_unmount.get_or_init(text);
         }

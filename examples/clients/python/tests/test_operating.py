@@ -173,3 +173,13 @@ def test_shutdown_returns_when_woodward_has_exited(woodward_tree: TreeFactory, c
     assert not Path(f"/proc/{pid}").exists()
     with pytest.raises(woodward.NoDaemon):
         client.status()
+
+
+@pytest.mark.parametrize("command", ["stop", "shutdown"])
+def test_a_failed_stop_command_raises_with_its_output(woodward_tree: TreeFactory, connect: Connect, command: str) -> None:
+    dome = "id = 'dome'\ncommand = 'sleep 1000'\nstop.command = ['sh', '-c', 'echo jammed; exit 3']"
+    client = connect(woodward_tree(f"id = 'site'\n[[child]]\n{dome}"))
+
+    with pytest.raises(woodward.Error, match="site/dome is down, but did not stop cleanly") as raised:
+        getattr(client, command)("site")
+    assert raised.value.lines == ("jammed",)

@@ -175,7 +175,10 @@ class Client:
     def shutdown(
         self, tree: str | None = None, reason: str | None = None, *, wait: bool = True, timeout: Time | None = None
     ) -> None:
-        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon."""
+        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon.
+
+        Raises `Error` after that exit if a stop command has failed.
+        """
         run(self._core.within(timeout).shutdown(tree, reason, wait))
 
     def events(
@@ -335,7 +338,10 @@ class AsyncClient:
     async def shutdown(
         self, tree: str | None = None, reason: str | None = None, *, wait: bool = True, timeout: Time | None = None
     ) -> None:
-        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon."""
+        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon.
+
+        Raises `Error` after that exit if a stop command has failed.
+        """
         await self._core.within(timeout).shutdown(tree, reason, wait)
 
     async def events(
@@ -716,13 +722,15 @@ class _Core:
         socket, daemon = await self._daemon_of(tree)
         watch = ShutdownWatch(socket, daemon.pid)
         answer = await _http.send(self._connect, socket, "POST", "/v1/shutdown", {"text": reason}, _RESPONSE_TIMEOUT)
+        failed_stops: list[dict[str, Any]] = []
         try:
             # A daemon with nothing to stop may exit before it responds.
             if await answer.accepted() and not wait:
                 return
             answer.timeout = None
-            while await answer.line() is not None:
-                pass
+            while (step := await answer.line()) is not None:
+                if step.get("fields", {}).get("fails_stop"):
+                    failed_stops.append(step)
         finally:
             answer.close()
 
@@ -731,6 +739,10 @@ class _Core:
         if not was_shut_down:
             error = "cannot confirm the shutdown: the daemon closed the connection, and services may still be running"
             raise Error(error, "check with woodward status", TRY_AGAIN)
+        if failed_stops:
+            error = "; ".join(f"{step['path']} is down, but did not stop cleanly: {step['text']}" for step in failed_stops)
+            lines = [line["text"] for line in failed_stops[0]["fields"].get("last_lines", [])]
+            raise Error(error, f"woodward why {failed_stops[0]['path']}", lines=lines)
 
     async def _holder(self, sockets: list[str], query: Mapping[str, Value]) -> str:
         refused: Error | None = None

@@ -34,7 +34,7 @@ class Error(Exception):
         self.paths: tuple[str, ...] = tuple(paths)
         """All matching paths, if the path is ambiguous."""
         self.lines: tuple[str, ...] = tuple(lines)
-        """If a start failed, the last lines of output."""
+        """If a start or a stop command failed, the last lines of output."""
 
     def __str__(self) -> str:
         return "\n".join([self.error, *(f"  | {line}" for line in self.lines), *([f"hint: {self.hint}"] if self.hint else [])])

@@ -30,7 +30,21 @@ pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
             .and_then(|row| describe_calm(row, chain))
             .unwrap_or_else(|| describe_incident(known, chain)),
     };
-    text + &row.and_then(|row| describe_root(known, row, chain)).unwrap_or_default()
+    let root = row.and_then(|row| describe_root(known, row, chain)).unwrap_or_default();
+    let stop_command = describe_failed_stop(chain).unwrap_or_default();
+    format!("{text}{root}{stop_command}")
+}
+
+/// Names the first service at or below the path whose stop command has failed its stop.
+fn describe_failed_stop(chain: &Chain<'_>) -> Option<String> {
+    let mut events = chain.events.iter();
+    let failure = events.find(|it| it.marks().fails_stop && is_within(&it.path, chain.path))?;
+
+    Some(if failure.path == chain.path {
+        "; its stop command failed".to_owned()
+    } else {
+        format!("; the stop command of {} failed", failure.path)
+    })
 }
 
 /// Returns whether the chain is only the first start of a service that runs, and whose dependency

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Step, Why};
+use crate::record::Line;
 use crate::record::events::typed::EventData;
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable, span};
 
@@ -31,6 +32,7 @@ impl Why {
         }
         for step in &self.facts {
             write_evidence(&mut out, step);
+            self.write_stop_output(&mut out, step);
         }
 
         if let Some(last) = self.lines.first() {
@@ -38,15 +40,32 @@ impl Why {
             let title =
                 format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));
             wrap(&mut out, "", 0, &title);
-            for line in &self.lines {
-                out.push_str(&format!(
-                    "      {} {}\n",
-                    line_clock(line.at, self.zone),
-                    printable(&line.text)
-                ));
-            }
+            self.write_lines(&mut out, &self.lines);
         }
         out
+    }
+
+    fn write_lines(&self, out: &mut String, lines: &[Line]) {
+        for line in lines {
+            let time = line_clock(line.at, self.zone);
+            out.push_str(&format!("      {time} {}\n", printable(&line.text)));
+        }
+    }
+
+    /// Appends the output up to the failure of a stop command, unless the last lines include it.
+    fn write_stop_output(&self, out: &mut String, step: &Step) {
+        if !step.fact.marks().stop_command {
+            return;
+        }
+        let lines = step.fact.last_lines();
+        let is_shown =
+            |line: &Line| self.lines.iter().any(|it| it.path == line.path && it.text == line.text);
+
+        if !lines.iter().all(is_shown) {
+            let title = format!("last lines of {} when its stop command failed:", leaf(&step.who));
+            wrap(out, "", 0, &title);
+            self.write_lines(out, &lines);
+        }
     }
 
     /// Returns a heading such as `incident 12, 03:12:40`, with the date if it is not today. The

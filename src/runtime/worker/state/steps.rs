@@ -21,6 +21,9 @@ use crate::runtime::hosts::groups::failed_hooks;
 use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
+/// How the client of a container runtime reports a command that got SIGKILL inside the container.
+const KILLED_IN_CONTAINER: ExitStatus = ExitStatus::Code(128 + libc::SIGKILL);
+
 impl WorkerState {
     /// Takes steps until one has to wait.
     pub(in crate::runtime::worker) fn advance(self: &Arc<WorkerState>) {
@@ -197,15 +200,35 @@ impl WorkerState {
                 self.start_step_helper(Hook::StopCommand, command, self.main_pid_variable())
             }
             (Helper::Running(_), _) if goal < Goal::Kill => None,
-            (Helper::Finished(end), command) => {
-                if let Err(why) = hook_result("stop command", command.as_ref(), end) {
-                    self.report(WorkerEvent::Note("hook_failed", why.text));
-                    return Some(self.send_stop_signal());
-                }
+            (Helper::Running(_), command) => {
+                let name = hook_name(command.as_ref());
+                let why = format!("stop command {name}: killed before it had finished");
+                Some(self.fail_stop_command(why))
+            }
+            // The command runs inside the container, so it is killed when it has stopped that.
+            (Helper::Finished(Ok(KILLED_IN_CONTAINER)), _)
+                if goal < Goal::Kill && self.child.plan.container.is_some() =>
+            {
                 Some(self.after_stop_command())
             }
-            _ => Some(self.send_stop_signal()),
+            (Helper::Finished(end), command) => {
+                Some(match hook_result("stop command", command.as_ref(), end) {
+                    Ok(()) => self.after_stop_command(),
+                    Err(why) => self.fail_stop_command(why.text),
+                })
+            }
+            (Helper::Idle, _) => Some(self.send_stop_signal()),
         }
+    }
+
+    /// Reports the failure of the stop command, and continues the stop without it.
+    fn fail_stop_command(&self, why: String) -> Step {
+        if let Some(stream) = &self.child.stream {
+            stream.catch_up();
+        }
+        let is_adopted = self.lock().helpers == 0;
+        self.report(WorkerEvent::StopCommandFailed { why, is_adopted });
+        self.send_stop_signal()
     }
 
     fn step_awaiting_ready(self: &Arc<WorkerState>) -> Option<Step> {
@@ -767,14 +790,18 @@ fn cleanup_result(
     hook_result("after_stop", Some(hook), end).map_err(|error| error.text)
 }
 
+/// Returns the program of a hook, for messages.
+fn hook_name(hook: Option<&Vec<String>>) -> &str {
+    hook.and_then(|command| container::inside(command).first()).map_or("", String::as_str)
+}
+
 /// Converts the exit of a hook into a result. The error reads like `before_start mkfifo: exit 1`.
 fn hook_result(
     which: &str,
     hook: Option<&Vec<String>>,
     end: Result<ExitStatus, Box<SpawnError>>,
 ) -> Result<(), StartError> {
-    let name =
-        hook.and_then(|command| container::inside(command).first()).map_or("", String::as_str);
+    let name = hook_name(hook);
     match end {
         Ok(ExitStatus::Code(0)) => Ok(()),
         Ok(status) => {
