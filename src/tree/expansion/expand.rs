@@ -18,7 +18,7 @@ use crate::tree::checks::{advice, rules};
 use crate::tree::named_files::Mention;
 use crate::tree::service::environment::{EnvironmentKeys, Environments};
 use crate::tree::service::failures::{self, Role};
-use crate::tree::service::{sockets, worker};
+use crate::tree::service::{sharing, worker};
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::layers;
@@ -45,7 +45,7 @@ pub struct Reader {
     /// need them.
     pub written: Option<Vec<WrittenKey>>,
     /// The listening sockets of all services, for detecting conflicts.
-    pub sockets: Vec<sockets::Taken>,
+    pub(in crate::tree) sockets: Vec<sharing::Taken>,
     /// Whether one of the services so far is an init step.
     pub has_init_step: bool,
     /// The names in `after` that are not siblings. They are looked up in the rest of the tree at
@@ -319,10 +319,14 @@ impl Reader {
         };
 
         if rules::is_worker(&occurrence.table) {
+            let earlier_sockets = self.sockets.len();
             let (mut child, named) =
                 worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
             if let Kind::Worker(worker) = &mut child.kind {
                 worker.pool = occurrence.pool;
+            }
+            for socket in &mut self.sockets[earlier_sockets..] {
+                socket.pool = occurrence.pool;
             }
             return Some(planned(child, named));
         }

@@ -42,7 +42,6 @@ pub fn http(text: &str) -> Result<String, Misread> {
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         (rest[..end].to_owned(), rest[end..].to_owned())
     };
-    let has_port = |host: &str| host.rsplit(']').next().is_some_and(|tail| tail.contains(':'));
 
     if parts(text.split_once("://").map_or(text, |(_, rest)| rest)).0.contains('@') {
         // The message leaves the URL out, because it probably contains a password.
@@ -81,6 +80,22 @@ pub fn http(text: &str) -> Result<String, Misread> {
         Ok(address) if has_port(&host) => Ok(format!("{scheme}://{address}{path}")),
         _ => Err(wrong("has no valid host and port")),
     }
+}
+
+/// Returns the `host:port` that the URL of a probe connects to.
+pub fn of_url(url: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once("://")?;
+    let default_port = match scheme {
+        "http" => 80,
+        "https" => 443,
+        _ => return None,
+    };
+    let host = rest.split(['/', '?', '#']).next().filter(|host| !host.is_empty())?;
+    Some(if has_port(host) { host.to_owned() } else { format!("{host}:{default_port}") })
+}
+
+fn has_port(host: &str) -> bool {
+    host.rsplit(']').next().is_some_and(|tail| tail.contains(':'))
 }
 
 /// Returns whether `host` is a host name, an IPv4 address, or an IPv6 address in brackets.

@@ -1,6 +1,6 @@
 //! Builds the plan of a service. Each table or group of keys has its own file.
 
-pub(super) mod addresses;
+pub(crate) mod addresses;
 pub(super) mod before_kill;
 mod busy;
 pub(super) mod console;
@@ -19,6 +19,7 @@ pub mod resources;
 pub mod sandbox;
 pub(super) mod schedule;
 pub(super) mod scheduling;
+pub(in crate::tree) mod sharing;
 pub mod sockets;
 mod stop_wait;
 pub mod unit;

@@ -515,6 +515,14 @@ fn ready_probe(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<
     if written.is_none() && has_proxy { Some(Probe::Notify) } else { written }
 }
 
+/// Returns whether `ready` has a probe or a settling time, and not only a timeout.
+pub(super) fn declares_readiness(settings: &DecodedTable) -> bool {
+    settings.table("ready").is_some_and(|table| {
+        probe(table, |path| PathBuf::from(path)).is_some()
+            || table.duration("settle").is_some_and(|time| !time.is_zero())
+    })
+}
+
 fn after_stop(settings: &DecodedTable, unit: Option<&str>) -> Vec<Vec<String>> {
     unit.map(super::unit::end).into_iter().chain(settings.commands("after_stop")).collect()
 }

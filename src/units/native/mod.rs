@@ -43,6 +43,7 @@ pub(crate) mod plain;
 pub(crate) mod reserved_variables;
 pub(super) mod restart_options;
 pub(crate) mod retry;
+mod shared_sockets;
 pub mod spelled;
 mod strategy;
 mod supervisor;
@@ -77,6 +78,7 @@ pub(super) fn render_part(
     external::refuse_providers(plan)?;
     followers::refuse_lazy(&layout)?;
     refuse_daemon_features(plan, &layout)?;
+    shared_sockets::refuse(plan, &layout)?;
     let mut rendering = Rendering::default();
     for at in 0..layout.nodes.len() {
         let first = rendering.units.len();

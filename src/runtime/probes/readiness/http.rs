@@ -90,13 +90,6 @@ async fn final_status(
     Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
 }
 
-/// Returns the `host:port` of a URL.
-pub(super) fn address(url: &str) -> Option<String> {
-    let target = Target::of(url)?;
-    let (host, port) = target.host_and_port();
-    Some(format!("{host}:{port}"))
-}
-
 /// The parts of a URL that a request needs.
 #[derive(Clone, Debug)]
 struct Target {

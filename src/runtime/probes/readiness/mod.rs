@@ -94,7 +94,7 @@ pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
 pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
     match probe {
         Probe::Tcp(address) => Some(address.clone()),
-        Probe::Http { url, .. } => http::address(url),
+        Probe::Http { url, .. } => crate::tree::service::addresses::of_url(url),
         Probe::Corbaloc(reference) => {
             let (mut addresses, _) = corbaloc::parse(reference)?;
             if addresses.len() == 1 { addresses.pop() } else { None }

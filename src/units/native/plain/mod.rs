@@ -240,6 +240,7 @@ fn check_exportable(
         return impossible(path, text);
     }
     external::refuse_providers(plan)?;
+    super::shared_sockets::refuse(plan, layout)?;
 
     for (node, keys) in layout.nodes.iter().zip(keys) {
         if let Some(key) = keys.iter().find(|key| key.plain == Plain::Refused && !key.is_default) {
