@@ -70,6 +70,8 @@ pub struct Engine {
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
     /// The generations that a rolling restart stops only with the embedder's permission.
     pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
+    /// See [`Input::HoldRoll`].
+    pub(crate) roll_holders: std::collections::BTreeSet<Gen>,
 
     // Order and dependencies
     /// The applies that have to order the work of several supervisors, at most one for each tree.
@@ -106,6 +108,7 @@ impl Default for Engine {
             trees_without_trials: Vec::new(),
             saved_stops: Default::default(),
             roll_guards: Default::default(),
+            roll_holders: Default::default(),
             apply_orders: Vec::new(),
             suspicions: Suspicions::default(),
             followers: Followers::default(),
@@ -138,6 +141,9 @@ impl Engine {
             Input::CancelRoll(generation) => {
                 self.turn(now, outputs, |engine| engine.cancel_roll(generation))
             }
+            Input::ReleaseRoll(generation) => {
+                self.turn(now, outputs, |engine| engine.release_roll(generation))
+            }
             Input::StopFollowers(generation) => {
                 self.turn(now, outputs, |engine| engine.give_up_on_external(generation))
             }
@@ -155,6 +161,9 @@ impl Engine {
             Input::ExcuseExit(generation) => self.excuse_exit(generation),
             Input::GuardRoll { generation, is_guarded } => {
                 self.set_roll_guard(generation, is_guarded)
+            }
+            Input::HoldRoll { generation, is_holding } => {
+                self.set_roll_holder(generation, is_holding)
             }
             Input::EnterQueue { generation, since } => self.pause_timeout(now, generation, since),
             Input::LeaveQueue(generation) => self.resume_timeout(now, generation),

@@ -9,6 +9,9 @@
 //!
 //! The embedder can guard an instance that may be busy. The rolling restart then waits for its
 //! permission to stop it.
+//!
+//! A retry starts whatever is on disk by then. The embedder therefore lets the retried generation
+//! hold up the rolling restart, unless it has started from the files that were applied.
 
 use super::apply::ApplyToken;
 use crate::changes::trial::MIN_UPTIME;
@@ -20,7 +23,7 @@ use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::plan::SupervisorSpec;
 use crate::{Engine, Time, Verb};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +40,8 @@ pub(crate) struct RollingRestart {
     awaited: Vec<ChildIndex>,
     /// The instance that was replaced first. The roll also halts if it fails after it was ready.
     canary: Option<ChildIndex>,
+    /// The children at which the rolling restart has halted. Their further starts are retries.
+    halted_at: BTreeSet<ChildIndex>,
     /// The guarded generation that is next.
     guarded: Option<Gen>,
     /// The token of the apply, kept until the rolling restart has finished or stalled.
@@ -113,6 +118,42 @@ impl Engine {
             self.cancel_next_round(child_index);
             self.wake(node_index);
         }
+    }
+
+    /// Returns whether this generation is the retry of a child at which a rolling restart has
+    /// halted.
+    pub fn is_retry_in_roll(&self, generation: Gen) -> bool {
+        let Some(&child_index) = self.generations.get(&generation) else { return false };
+        let roll = self.node_of(child_index).roll.as_ref();
+        roll.is_some_and(|roll| roll.halted_at.contains(&child_index))
+    }
+
+    /// Returns whether this generation keeps a rolling restart from stopping further instances.
+    pub fn is_holding_roll(&self, generation: Gen) -> bool {
+        self.roll_holders.contains(&generation)
+    }
+
+    pub(crate) fn set_roll_holder(&mut self, generation: Gen, is_holding: bool) {
+        if is_holding {
+            self.roll_holders.insert(generation);
+        } else {
+            self.roll_holders.remove(&generation);
+        }
+    }
+
+    /// Continues the rolling restart that this generation has held up.
+    pub(crate) fn release_roll(&mut self, generation: Gen) {
+        if self.roll_holders.remove(&generation)
+            && let Some(&child_index) = self.generations.get(&generation)
+        {
+            self.wake(self.child[child_index].node);
+        }
+    }
+
+    /// Returns a child that holds up the rolling restart of this supervisor.
+    fn roll_holder(&self, node_index: NodeIndex) -> Option<ChildIndex> {
+        let mut holders = self.roll_holders.iter().filter_map(|it| self.generations.get(it));
+        holders.find(|&&child_index| self.is_child_of(child_index, node_index)).copied()
     }
 
     /// Returns whether a routine restart of this generation has to wait so that its pool keeps
@@ -275,6 +316,7 @@ impl Engine {
             remaining,
             awaited,
             canary,
+            halted_at: BTreeSet::new(),
             guarded: None,
             token: Some(token),
             incident: self.current_incident,
@@ -354,8 +396,11 @@ impl Engine {
         roll.awaited.retain(is_awaited);
 
         if !roll.awaited.is_empty() {
-            if roll.awaited.iter().any(|&child_index| self.is_stalled(child_index)) {
-                roll.token = None;
+            for &child_index in &roll.awaited {
+                if self.is_stalled(child_index) {
+                    roll.token = None;
+                    roll.halted_at.insert(child_index);
+                }
             }
             self.nodes[node_index].roll = Some(roll);
             return false;
@@ -369,6 +414,15 @@ impl Engine {
             if !is_still_due {
                 continue;
             }
+            if let Some(holder) = self.roll_holder(node_index) {
+                roll.remaining.push_front((child_index, generation));
+                roll.awaited.push(holder);
+                roll.halted_at.insert(holder);
+                roll.token = None;
+                self.nodes[node_index].roll = Some(roll);
+                return false;
+            }
+
             let is_early = self.await_turn_in_apply(child_index);
             let is_behind_step = !is_early
                 && self

@@ -183,9 +183,15 @@ impl Engine {
         self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, Reply::Ok);
     }
 
+    /// Forgets a generation that is over.
+    fn retire_generation(&mut self, generation: Gen) {
+        self.generations.remove(&generation);
+        self.roll_holders.remove(&generation);
+    }
+
     /// Handles a child that declined to start (OTP's `ignore`).
     pub(crate) fn handle_declined(&mut self, child_index: ChildIndex) {
-        self.generations.remove(&self.child[child_index].generation);
+        self.retire_generation(self.child[child_index].generation);
         self.drop_unopened_supervisor(child_index);
         self.record_fact(child_index, What::Declined);
         match self.child[child_index].state {
@@ -252,7 +258,7 @@ impl Engine {
         {
             return;
         }
-        self.generations.remove(&self.child[child_index].generation);
+        self.retire_generation(self.child[child_index].generation);
         self.drop_unopened_supervisor(child_index);
         if self.child[child_index].summary.job {
             self.handle_failed_job_start(child_index, why);
@@ -424,7 +430,7 @@ impl Engine {
         }
 
         let generation = self.child[child_index].generation;
-        self.generations.remove(&generation);
+        self.retire_generation(generation);
         self.cancel_timer(child_index);
         self.child[child_index].history.exit = Some(exit);
 

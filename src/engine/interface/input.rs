@@ -26,6 +26,9 @@ pub enum Input {
     /// Gives up the rolling restart that waits for this generation. The remaining instances keep
     /// running.
     CancelRoll(Gen),
+    /// This generation no longer holds up a rolling restart, which continues if it can. See
+    /// [`Input::HoldRoll`].
+    ReleaseRoll(Gen),
     /// The provider of this external generation is being stopped on purpose, or stays down. The
     /// children that name it in `restart_with` stop as soon as the generation is not ready,
     /// instead of awaiting its return.
@@ -65,6 +68,14 @@ pub enum Input {
         generation: Gen,
         /// Whether the permission is needed.
         is_guarded: bool,
+    },
+    /// Sets whether a generation keeps the rolling restart of its supervisor from stopping further
+    /// instances, because it may run other code than the apply has deployed.
+    HoldRoll {
+        /// The generation that a retry has started.
+        generation: Gen,
+        /// Whether it holds up the rolling restart.
+        is_holding: bool,
     },
     /// Pauses the timeout of a generation whose next process waits in the embedder's launch queue.
     EnterQueue {

@@ -27,6 +27,7 @@ impl Display for Input {
             Input::CancelJobRun(path) => write!(f, "cancel_job_run {path}"),
             Input::ContinueRoll(generation) => write!(f, "continue_roll {}", generation.0),
             Input::CancelRoll(generation) => write!(f, "cancel_roll {}", generation.0),
+            Input::ReleaseRoll(generation) => write!(f, "release_roll {}", generation.0),
             Input::StopFollowers(generation) => write!(f, "stop_followers {}", generation.0),
             Input::Checked { generation, has_passed } => {
                 write!(f, "checked {} {}", generation.0, name_of(RESULTS, *has_passed))
@@ -43,6 +44,9 @@ impl Display for Input {
             }
             Input::GuardRoll { generation, is_guarded } => {
                 write!(f, "guard_roll {} {}", generation.0, name_of(SWITCH, *is_guarded))
+            }
+            Input::HoldRoll { generation, is_holding } => {
+                write!(f, "hold_roll {} {}", generation.0, name_of(SWITCH, *is_holding))
             }
             Input::EnterQueue { generation, since } => {
                 write!(f, "enter_queue {} {}", generation.0, since.0)
@@ -92,6 +96,7 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["cancel_job_run", path] => Input::CancelJobRun(path.into()),
         ["continue_roll", number] => Input::ContinueRoll(generation(number)?),
         ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
+        ["release_roll", number] => Input::ReleaseRoll(generation(number)?),
         ["stop_followers", number] => Input::StopFollowers(generation(number)?),
         ["checked", number, result] => Input::Checked {
             generation: generation(number)?,
@@ -110,6 +115,10 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["guard_roll", number, switch] => Input::GuardRoll {
             generation: generation(number)?,
             is_guarded: value_of(SWITCH, switch)?,
+        },
+        ["hold_roll", number, switch] => Input::HoldRoll {
+            generation: generation(number)?,
+            is_holding: value_of(SWITCH, switch)?,
         },
         ["enter_queue", number, since] => {
             Input::EnterQueue { generation: generation(number)?, since: time(since)? }

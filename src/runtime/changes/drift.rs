@@ -82,6 +82,7 @@ impl Drift {
             at: own.first()?.root.display().to_string(),
             changes: own.iter().map(|it| it.fingerprint()).collect(),
             is_other_release: own.iter().any(|it| self.recorded.has_moved(&it.root)),
+            holds_roll: false,
         })
     }
 

@@ -148,6 +148,13 @@ impl Dispatcher {
         applied.store_tree(source, &options);
         self.mark_services(&mut applied, &id, &forecast, has_checked_files);
         self.mark_reruns(&mut applied, &forecast, &already_run);
+        // A new limit deploys nothing, so a halted rolling restart stays halted.
+        let is_deploy = purpose != Purpose::Set;
+        for (path, other) in &mut applied.other_files {
+            if is_deploy && is_within(path, &id) {
+                other.holds_roll = false;
+            }
+        }
         // supervisord needs no free space for a reload.
         if self.record.drop_in().is_some() {
             applied.keep_or_discard()?;
@@ -155,6 +162,9 @@ impl Dispatcher {
             applied.keep()?;
         }
         self.configuration.applied.store(Arc::new(applied));
+        if is_deploy {
+            self.forget_roll_holders(&forecast);
+        }
 
         self.requests.requester = Some(who);
         if purpose == Purpose::Undo {

@@ -118,7 +118,7 @@ pub(in crate::runtime) enum ApplyStep {
     /// compared.
     AwaitComparisons(oneshot::Sender<()>),
     /// The result of such a comparison for each service, and the senders that have waited for it.
-    Compared { results: Vec<(String, Option<OtherFiles>)>, waiting: Vec<oneshot::Sender<()>> },
+    Compared { results: Vec<(String, Gen, Option<OtherFiles>)>, waiting: Vec<oneshot::Sender<()>> },
     /// Lists the credentials of the running services that this plan would leave as they are.
     InstalledCredentials { plan: Arc<Plan>, answer: oneshot::Sender<Vec<InstalledCredentials>> },
     /// Takes a tree out of the stored configuration.

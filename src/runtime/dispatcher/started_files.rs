@@ -3,15 +3,19 @@
 //! A crash or a `restart` between a `git pull` and an apply starts other code. Once that code has
 //! been withdrawn, nothing on disk shows it any more. The files are therefore compared on another
 //! thread while the service starts, and a difference is stored with the applied configuration.
+//!
+//! A halted rolling restart waits for the comparison of a retry, and stays halted if the files
+//! differ. It would otherwise replace the remaining instances with code that was never applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use woodward_engine::Gen;
+use woodward_engine::{Gen, Input as EngineInput};
 
 use super::Dispatcher;
 use crate::plan::ChildPath;
+use crate::runtime::apply::Forecast;
 use crate::runtime::changes::drift::Drift;
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::runtime::plans::running_plan::WorkerRef;
@@ -34,9 +38,9 @@ struct Start {
     worker: WorkerRef,
 }
 
-/// Returns the path of each start, and what differs from its revision. It blocks on the file
-/// system.
-fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
+/// Returns the path and generation of each start, and what differs from its revision. It blocks on
+/// the file system.
+fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Gen, Option<OtherFiles>)> {
     let mut by_tree: BTreeMap<String, Drift> = BTreeMap::new();
     let mut results = Vec::new();
 
@@ -46,7 +50,7 @@ fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFi
             by_tree.entry(tree.to_owned()).or_insert_with(|| Drift::from_running(applied, tree));
         let other =
             drift.at_start(generation.0, &|root| worker.files.iter().any(|it| it.path == root));
-        results.push((path, other));
+        results.push((path, generation, other));
     }
     results
 }
@@ -56,6 +60,9 @@ impl Dispatcher {
     /// each run.
     pub(super) fn compare_files_of(&mut self, generation: Gen, path: &str, worker: &WorkerRef) {
         if !worker.files.is_empty() && worker.schedule.is_none() {
+            if self.engine.is_retry_in_roll(generation) {
+                self.step_engine(EngineInput::HoldRoll { generation, is_holding: true });
+            }
             let start = Start { path: path.to_owned(), generation, worker: worker.clone() };
             self.configuration.comparisons.starts.push(start);
             self.begin_comparison();
@@ -89,15 +96,28 @@ impl Dispatcher {
     }
 
     /// Stores the results of a comparison, and begins the next one.
-    pub(super) fn finish_comparison(&mut self, mut results: Vec<(String, Option<OtherFiles>)>) {
+    pub(super) fn finish_comparison(
+        &mut self,
+        mut results: Vec<(String, Gen, Option<OtherFiles>)>,
+    ) {
+        for (_, generation, other) in &mut results {
+            if !self.engine.is_holding_roll(*generation) {
+                continue;
+            }
+            match other {
+                Some(other) => other.holds_roll = true,
+                None => self.feed_engine(EngineInput::ReleaseRoll(*generation)),
+            }
+        }
+
         let applied = self.configuration.applied.load_full();
-        if applied.other_files.is_empty() && results.iter().all(|(_, other)| other.is_none()) {
+        if applied.other_files.is_empty() && results.iter().all(|(.., other)| other.is_none()) {
             results.clear();
         }
 
-        if let Some((first, _)) = results.first().cloned() {
+        if let Some((first, ..)) = results.first().cloned() {
             let mut applied = (*applied).clone();
-            for (path, other) in results {
+            for (path, _, other) in results {
                 match other {
                     Some(other) => applied.other_files.insert(path, other),
                     None => applied.other_files.remove(&path),
@@ -114,6 +134,24 @@ impl Dispatcher {
 
         self.configuration.comparisons.is_running = false;
         self.begin_comparison();
+    }
+
+    /// Tells a new engine which generations hold up a rolling restart, before it adopts them.
+    pub(super) fn restore_roll_holders(&mut self) {
+        let applied = self.configuration.applied.load_full();
+        for other in applied.other_files.values().filter(|other| other.holds_roll) {
+            let generation = Gen(other.generation);
+            self.step_engine(EngineInput::HoldRoll { generation, is_holding: true });
+        }
+    }
+
+    /// Keeps the retries of an earlier apply from holding up the one that is about to begin.
+    pub(super) fn forget_roll_holders(&mut self, forecast: &Forecast) {
+        for generation in forecast.paths.iter().map(|path| Gen(path.generation)) {
+            if self.engine.is_holding_roll(generation) {
+                self.step_engine(EngineInput::HoldRoll { generation, is_holding: false });
+            }
+        }
     }
 
     /// Returns the services that are running from other files than those of their revision, or that

@@ -168,6 +168,7 @@ impl Dispatcher {
         let mut stops = self.saved.stops();
         stops.extend(kept_stops.keys().cloned());
         self.step_engine(EngineInput::SetSavedStops(stops));
+        self.restore_roll_holders();
         for tree in self.table.trees() {
             if self.is_inactive_group(&tree.id) {
                 continue;

@@ -74,6 +74,9 @@ pub(in crate::runtime) struct OtherFiles {
     /// Whether a link or the commit differed too, which data cannot cause.
     #[serde(default)]
     pub is_other_release: bool,
+    /// Whether it was the retry of a halted rolling restart, which therefore stays halted.
+    #[serde(default)]
+    pub holds_roll: bool,
 }
 
 /// The applied configuration of all running trees.

@@ -15,6 +15,7 @@
 //! | `a waited 50` | its command was executed 50 ms after it left that queue |
 //! | `a due` | a run of the job is due |
 //! | `a stays down` | the provider of an external child is being stopped, or stays down |
+//! | `a retried`, `a confirmed` | a retry holds up the rolling restart; its files are those of the apply |
 //! | `a exit 1`, `a signal 9` | the child exits |
 //! | `remove a` | terminates and deletes a child of the root as one request |
 //! | `add a after=b` | adds a worker to the root |
@@ -199,6 +200,12 @@ impl ScriptRunner {
                     is_guarded: true,
                 });
             }
+            [who, "retried"] => {
+                let generation = generation(who);
+                assert!(self.engine.is_retry_in_roll(generation), "{who} is not being retried");
+                return self.feed_engine(Input::HoldRoll { generation, is_holding: true });
+            }
+            [who, "confirmed"] => return self.feed_engine(Input::ReleaseRoll(generation(who))),
             [who, "idle"] => return self.feed_engine(Input::ContinueRoll(generation(who))),
             [who, "queued"] => {
                 return self.feed_engine(Input::EnterQueue {

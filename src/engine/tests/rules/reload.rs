@@ -673,6 +673,27 @@ fn a_rolling_restart_halts_when_a_new_instance_fails() {
 }
 
 #[test]
+fn a_halted_rolling_restart_waits_for_the_files_of_a_retry() {
+    check_apply(
+        WEB,
+        &[("new", &WEB.replace("pool=1", "pool=1 key=7"))],
+        "boot => open t, start a
+         a ready => start b
+         b ready => start z, ready t, reply ok
+         apply of new => ask a 5000
+         a exit 0 => start a
+         a failed => parked a, reply ok
+         a: start => start a
+         a retried =>
+         a started =>
+         a ready => reply ok
+         at 60000 =>
+         a confirmed => ask b 5000
+         b exit 0 => start b",
+    );
+}
+
+#[test]
 fn a_one_for_all_pool_restarts_all_instances_together() {
     check_apply(
         &WEB.replace("supervisor t", "supervisor t strategy=one_for_all"),

@@ -27,6 +27,12 @@ impl World {
             self.feed_engine(Input::Checked { generation, has_passed: true });
         }
 
+        if kind == 13 {
+            // The files are confirmed at once, because the world expects every apply to finish.
+            self.feed_engine(Input::HoldRoll { generation, is_holding: true });
+            self.feed_engine(Input::ReleaseRoll(generation));
+        }
+
         let input = match kind {
             0..6 => return self.run_job(&job),
             6 | 7 => Input::CancelJobRun(job.into()),
