@@ -248,6 +248,7 @@ impl<'a> Follower<'a> {
 
         if !path.supervisor && !self.ran_first.contains(&path.path) {
             self.printer.expect(&path.path, path.what, reason);
+            self.printer.set_in_turn(&path.path, path.in_turn);
         }
         None
     }

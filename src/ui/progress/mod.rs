@@ -50,6 +50,8 @@ struct Progress {
     operation: Option<(Operation, u64)>,
     /// When an apply asked the previous process to stop.
     down_since: Option<u64>,
+    /// Whether an apply restarts it while the other instances of its pool keep their processes.
+    is_in_turn: bool,
     /// The PID of the main process, from the `started` event.
     pid: Option<i32>,
     is_supervisor: bool,
@@ -94,6 +96,11 @@ impl ProgressPrinter {
         let child = self.children.entry(path.to_owned()).or_default();
         child.expected = Some(what);
         child.reason = reason;
+    }
+
+    /// Notes whether the expected restart of a service is a rolling one.
+    pub(crate) fn set_in_turn(&mut self, path: &str, is_in_turn: bool) {
+        self.children.entry(path.to_owned()).or_default().is_in_turn = is_in_turn;
     }
 
     /// Returns the text to print for `step`.
@@ -435,7 +442,13 @@ impl Progress {
             return self.end(at);
         };
         self.operation = Some((operation, since));
-        let suffix = if began.saturating_sub(since) >= LONG_GAP { " of downtime" } else { "" };
+        let suffix = if began.saturating_sub(since) < LONG_GAP {
+            ""
+        } else if self.is_in_turn {
+            " including its stop"
+        } else {
+            " of downtime"
+        };
         self.end(at) + suffix
     }
 

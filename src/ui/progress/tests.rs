@@ -257,9 +257,8 @@ fn skipped_events_and_failed_stop_commands_are_shown() {
 }
 
 #[test]
-fn an_apply_counts_the_downtime_from_the_stop() {
+fn an_apply_counts_the_downtime_from_the_stop_unless_a_pool_keeps_serving() {
     let mut printer = ProgressPrinter::new("apply", "t", true, Style::plain(true));
-    printer.expect("t/web", What::Restart, None);
     let steps = [
         fact(0, "t/web", "asked", ""),
         with(
@@ -271,6 +270,10 @@ fn an_apply_counts_the_downtime_from_the_stop() {
         fact(50_000, "t/web", "ready", "ready"),
     ];
 
-    let text: String = steps.iter().map(|step| printer.step(step, 0)).collect();
-    assert_eq!(text, "t/web  restarted, up after 50s of downtime\n");
+    for (is_in_turn, suffix) in [(false, "of downtime"), (true, "including its stop")] {
+        printer.expect("t/web", What::Restart, None);
+        printer.set_in_turn("t/web", is_in_turn);
+        let text: String = steps.iter().map(|step| printer.step(step, 0)).collect();
+        assert_eq!(text, format!("t/web  restarted, up after 50s {suffix}\n"));
+    }
 }
