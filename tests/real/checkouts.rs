@@ -86,6 +86,33 @@ impl Site {
 }
 
 #[test]
+fn revisions_show_their_commit_and_the_status_shows_the_tree_file() {
+    let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'lock']"));
+    site.deploy("v2", 0);
+    site.sh("git checkout -q v1; sh build");
+    site.expect("rollback", 0);
+    site.sh("git rev-parse v1 v2 v1 | cut -c -12 >../commits");
+    let commits = site.0.read("commits");
+
+    let listed: Vec<serde_json::Value> =
+        serde_json::from_str(&site.expect("revisions --json", 0)).expect("it is JSON");
+    let table = site.expect("revisions", 0);
+    assert_eq!(listed.len(), 3);
+    for ((revision, row), commit) in listed.iter().zip(table.lines().skip(1)).zip(commits.lines()) {
+        assert_eq!(revision["commit"], commit);
+        assert_eq!(row.find(commit), table.find("checkout"), "{table}");
+    }
+    assert!(site.expect("revisions t 1", 0).contains(&format!("checkout  {}", &commits[..12])));
+
+    let file = site.0.path().join("site/t.toml").display().to_string();
+    assert_eq!(site.0.row("t")["tree_file"], file);
+    for command in ["status", "status t"] {
+        let text = site.expect(command, 0);
+        assert!(text.contains(&format!("tree file of t: {file}\n")), "{text}");
+    }
+}
+
+#[test]
 fn a_rollback_refuses_output_that_was_not_rebuilt() {
     let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'lock']"));
     site.sh("echo page >dist/cache");

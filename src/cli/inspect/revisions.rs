@@ -168,30 +168,38 @@ fn change(revision: &RevisionEntry) -> String {
     printable(format!("{}{message}", revision.change).trim_start()).into_owned()
 }
 
+fn commit(revision: &RevisionEntry) -> String {
+    printable(revision.commit.as_deref().unwrap_or_default()).into_owned()
+}
+
 fn table(revisions: &[RevisionEntry]) -> String {
     let shortened = |text: String| match text.char_indices().nth(RESULT_WIDTH) {
         Some((at, _)) => format!("{}{}", &text[..at], Style::for_stdout().ellipsis()),
         None => text,
     };
-    let mut rows = vec![["#", "when", "by", "result", "change"].map(str::to_owned)];
+    let mut rows = vec![["#", "when", "by", "checkout", "result", "change"].map(str::to_owned)];
     rows.extend(revisions.iter().map(|it| {
         [
             it.number.to_string(),
             when(it),
             printable(&it.by).into_owned(),
+            commit(it),
             shortened(result(it)),
             change(it),
         ]
     }));
     let widths =
-        [0, 1, 2, 3].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
+        [0, 1, 2, 3, 4].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
+    let has_commits = revisions.iter().any(|it| it.commit.is_some());
+    let padded: &[usize] = if has_commits { &[1, 2, 3, 4] } else { &[1, 2, 4] };
+
     let mut text = String::new();
     for row in &rows {
         let mut line = format!("{:>1$}", row[0], widths[0] + 1);
-        for column in 1..4 {
+        for &column in padded {
             line += &format!("  {}{}", row[column], blanks(widths[column] - width(&row[column])));
         }
-        text += format!("{line}  {}", row[4]).trim_end();
+        text += format!("{line}  {}", row[5]).trim_end();
         text.push('\n');
     }
     text + &notices(revisions.iter())
@@ -205,6 +213,7 @@ fn details(revision: &RevisionEntry) -> String {
     let fields = [
         ("when", when(revision)),
         ("by", printable(by).into_owned()),
+        ("checkout", commit(revision)),
         ("change", change(revision)),
         ("result", result(revision)),
         ("rollback", rollback),

@@ -233,7 +233,8 @@ fn show_all(
             let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
                 let page = draw(args, endpoint, &report, &list, client.endpoints().len() > 1);
-                pages.push(page + &super::revisions::in_effect(client, endpoint, None));
+                let revisions = super::revisions::in_effect(client, endpoint, None);
+                pages.push(page + &tree_files(&report) + &revisions);
             }
             if !away.is_empty() {
                 let lines =
@@ -383,8 +384,21 @@ fn details(
 
     Ok(away
         + &detail::format_detail(&shown, report.iter().next(), &subtree, context)
+        + &tree_files(report)
         + &revision
         + &warnings)
+}
+
+/// Returns a paragraph that names the file of each tree whose root is in the report. The lines are
+/// not wrapped, so that a path can be copied.
+fn tree_files(report: &Report) -> String {
+    let mut text = String::new();
+    for root in report.rows.iter().filter(|row| !row.path.contains('/')) {
+        if let Some(file) = report.externals.get(&root.path).and_then(|it| it.tree_file.as_ref()) {
+            text += &format!("tree file of {}: {}\n", root.path, printable(file));
+        }
+    }
+    if text.is_empty() { text } else { format!("\n{text}") }
 }
 
 fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<String> {

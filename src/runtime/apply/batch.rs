@@ -457,6 +457,7 @@ impl Applier<'_> {
                 summary,
                 overdue_steps: self.overdue_steps(proposal, &batch.terms.who).await?,
                 continues: None,
+                commit: snapshot.named().commit(),
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));
             snapshots.push(snapshot);

@@ -36,6 +36,10 @@ pub(crate) struct RevisionEntry {
     /// a failover group.
     #[serde(default)]
     pub shared_digest: Option<String>,
+    /// The Git commit that was checked out when its named files were read, if there was exactly
+    /// one.
+    #[serde(default)]
+    pub commit: Option<String>,
     pub state: Stage,
     pub cause: Cause,
     pub rollback_to: Option<u64>,
@@ -93,6 +97,7 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> RevisionEntry
         number,
         digest: digest_of(&configuration.identity).to_owned(),
         shared_digest: None,
+        commit: configuration.commit,
         state: revision.stage,
         cause: configuration.cause,
         rollback_to: configuration.source,
@@ -189,8 +194,12 @@ pub(crate) fn stored_revisions(
 }
 
 impl Revisions {
-    /// Adds the revision in effect to the status rows of the roots.
+    /// Adds the tree file and the revision in effect to the status rows of the roots.
     pub(in crate::runtime) fn add_to_status(&self, extras: &mut Externals) {
+        for source in self.applied.load().sources() {
+            let extra = extras.entry(source.id.clone()).or_default();
+            extra.tree_file = Some(source.file.display().to_string());
+        }
         for (tree, ledger) in &self.stored().ledgers {
             if let Some(current) = ledger.current() {
                 let extra = extras.entry(tree.clone()).or_default();

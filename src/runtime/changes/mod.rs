@@ -280,7 +280,10 @@ impl Changes {
         let (cause, by) =
             if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
         let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
-        let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
+        let describe = |it: &Snapshot| Configuration {
+            commit: it.named().commit(),
+            ..Configuration::new(it.identity(), cause, it.summary(None))
+        };
         let mut trees: Vec<_> =
             snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
         // `supervisord` names its `AUTO` log files differently at each start, so its revisions
@@ -381,6 +384,7 @@ impl Changes {
             tree: snapshot.source.id.clone(),
             number,
             identity: snapshot.identity(),
+            commit: snapshot.named().commit(),
         };
         self.advance(self.revisions.lock().await, vec![event], vec![snapshot]).await;
     }

@@ -251,6 +251,14 @@ impl Recorded {
             .is_some_and(|state| state.origin.differs(&Origin::of(root)))
     }
 
+    /// Returns the Git commit that was checked out when the files were read, if there was exactly
+    /// one.
+    pub(crate) fn commit(&self) -> Option<String> {
+        let mut commits = self.paths.values().filter_map(|state| state.origin.commit());
+        let first = commits.next()?;
+        commits.all(|other| other == first).then(|| first.to_owned())
+    }
+
     /// Returns whether a link or a commit identifies the release.
     pub(crate) fn has_origin(&self) -> bool {
         self.paths.values().any(|state| state.origin.is_known())

@@ -35,6 +35,10 @@ impl Origin {
         hang::within(path, hang::CHECK_TIMEOUT, find).unwrap_or_default()
     }
 
+    pub(super) fn commit(&self) -> Option<&str> {
+        self.checkout.as_ref().map(|(_, commit)| commit.as_str())
+    }
+
     pub(super) fn is_known(&self) -> bool {
         *self != Origin::default()
     }

@@ -87,6 +87,9 @@ pub(crate) struct Configuration {
     /// an identity of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<String>,
+    /// The Git commit that was checked out when its named files were read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 impl Configuration {
@@ -104,6 +107,7 @@ impl Configuration {
             changed_variables: Vec::new(),
             overdue_steps: Vec::new(),
             continues: None,
+            commit: None,
         }
     }
 }

@@ -169,6 +169,7 @@ pub(crate) enum ChangeInput {
         tree: String,
         number: u64,
         identity: String,
+        commit: Option<String>,
     },
     /// The `apply_first` step at the path `step` has run.
     Built {
@@ -323,11 +324,12 @@ impl Machine {
                 self.changes.push(change);
             }
             ChangeInput::Checked { id, trees } => self.checked(id, trees, &mut effects),
-            ChangeInput::Rehashed { tree, number, identity } => {
+            ChangeInput::Rehashed { tree, number, identity, commit } => {
                 if let Some(revision) =
                     self.revision_mut(&tree, number).filter(|it| it.stage == Stage::Preparing)
                 {
                     revision.configuration.identity = identity;
+                    revision.configuration.commit = commit;
                 }
             }
             ChangeInput::Built { tree, step, build } => {
