@@ -32,6 +32,7 @@ mod restores;
 mod saved;
 mod scale;
 mod shared_disks;
+mod shared_sockets;
 mod shutdown;
 mod site;
 mod storage;

@@ -182,6 +182,15 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("listen_address", "\"b:c\"", "\"b-c\""),
     ("listen_shape", ", unix = \"/run/a\" }", " }, { name = \"ctl\", unix = \"/run/a\" }"),
     ("listen_shape", "{ stream = \"*:7\" }", "{ name = \"web\", stream = \"*:7\" }"),
+    ("listen_shared", "ready.within = \"5s\"", "ready.settle = \"5s\""),
+    ("listen_shared", ", lazy = true }]", " }]\nready.log = \"up\""),
+    (
+        "listen_shared",
+        " }]\nready.tcp = \"localhost:82\"",
+        " }, { name = \"own\", stream = \"*:900${n}\" }]\nready.tcp = \"localhost:900${n}\"",
+    ),
+    ("listen_shared", "health.http = \"http://127.0.0.1:82/\"", "health.watchdog = \"10s\""),
+    ("listen_shared", "http${n}", "http"),
     (
         "listen_twice",
         "{ stream = \"127.0.0.1:80\" }",

@@ -55,6 +55,7 @@ mod saved;
 mod scheduled_jobs;
 mod scheduling;
 mod services;
+pub(crate) mod shared_sockets;
 mod slow_stops;
 mod sockets;
 mod stop_timeout;
