@@ -11,6 +11,10 @@
 //! Nothing is restricted if woodward needs more than its services do: for the addresses, gate and
 //! fence agents of a failover group, or for the tree's own hooks.
 //!
+//! Neither is a user's unit. A user's `sendmail` needs its setuid or setgid bit, which
+//! `NoNewPrivileges=` disables. Under a user manager, the other lines imply that setting or need
+//! privileges.
+//!
 //! These are never used:
 //!
 //! * `ProtectControlGroups=`, because woodward creates cgroups.
@@ -58,6 +62,9 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     if workers.is_empty() || plan.failover.is_some() || !plan.before_apply.is_empty() {
         return;
     }
+    if options.scope == Scope::User {
+        return;
+    }
 
     if workers.iter().all(|worker| worker.sandbox.no_new_privileges) {
         let rule = "no service in the subtree may gain privileges";
@@ -73,10 +80,6 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         );
     }
 
-    // The remaining settings need privileges or mounts, which a user manager does not have.
-    if options.scope == Scope::User {
-        return;
-    }
     if workers.iter().all(|worker| worker.sandbox.capabilities.is_some()) {
         let numbers =
             workers.iter().filter_map(|worker| worker.sandbox.capabilities.as_ref()).flatten();

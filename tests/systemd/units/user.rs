@@ -38,3 +38,24 @@ fn native_units_restart_and_give_up_under_a_user_manager() {
         "[ -z \"$(systemctl --user list-jobs --no-legend)\" ] && ! systemctl --user -q is-active t t-a t-b",
     );
 }
+
+/// The sendmail is a setgid copy of `id`, behind a script that records the group that it ran with.
+#[test]
+fn the_unit_of_a_hardened_tree_lets_sendmail_change_its_group() {
+    let mut bed = Bed::up();
+    let tree = "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep infinity'\nharden = 'strict'";
+    let sendmail = "#!/bin/sh\ncat >/dev/null\n/srv/id -gn >/home/ana/group\ncat /proc/self/cgroup >/home/ana/unit\n";
+    let files = [("t.toml", tree), ("sendmail", sendmail)];
+    bed.write(&files.map(|(name, text)| (name.to_owned(), text.to_owned())), "/srv");
+    bed.sh(r#"chmod +x /srv/sendmail && install -g mail -m 2755 /usr/bin/id /srv/id
+        useradd -m -u 4711 ana && systemctl start user@4711
+        as_ana() { runuser -u ana -- env -C / XDG_RUNTIME_DIR=/run/user/4711 "$@"; }
+        as_ana mkdir -p /home/ana/.config/woodward
+        printf 'mail_to = ["ops@example.org"]\nsendmail = "/srv/sendmail"\n' >/home/ana/.config/woodward/woodward.toml
+        as_ana woodward units install /srv/t.toml --user-scope --mode supervised --now"#);
+
+    assert_eq!(bed.sh("grep NoNewPrivs /proc/$(pgrep -x sleep)/status"), "NoNewPrivs:\t1");
+    bed.sh("as_ana woodward test-alert");
+    assert_eq!(bed.sh("cat /home/ana/group"), "mail");
+    bed.sh("grep /t.service /home/ana/unit");
+}
