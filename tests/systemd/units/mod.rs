@@ -28,6 +28,7 @@ mod incident;
 mod keys;
 mod operator;
 mod output;
+mod parked_status;
 mod plain;
 mod private_environment;
 mod process;

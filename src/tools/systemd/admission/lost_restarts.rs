@@ -111,7 +111,7 @@ impl Supervisor {
 
 /// Returns a `journalctl` command with a timeout, so that a hung journald does not keep a service
 /// from starting.
-fn journalctl() -> Command {
+pub(super) fn journalctl() -> Command {
     let mut command = Command::new("/usr/bin/timeout");
     command.args(["--signal=KILL", "3", "/usr/bin/journalctl"]);
     command

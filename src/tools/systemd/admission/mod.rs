@@ -34,6 +34,7 @@ mod essential;
 pub(crate) mod following;
 mod job;
 pub(crate) mod kept_down;
+mod last_exit;
 pub(crate) mod launch;
 mod lost_restarts;
 pub(crate) mod parking;

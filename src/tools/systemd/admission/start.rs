@@ -364,14 +364,22 @@ impl Start<'_> {
         let (supervisor, unit) = (self.supervisor, self.unit);
         // systemd would take a verification that it has killed for a success, and go on to the
         // service's hooks.
-        let can_verify =
-            self.settings.is_verified_later && supervisor.property_of(unit, "KillSignal") != "9";
+        let is_killed_at_stop = supervisor.property_of(unit, "KillSignal") == "9";
+        let can_verify = self.settings.is_verified_later && !is_killed_at_stop;
         if can_verify && supervisor.is_parked(unit) && !supervisor.is_being_stopped(unit) {
             return ExitCode::SUCCESS;
         }
 
+        // Only one status of `ExecCondition=` fails a unit, so only the text names the service's.
+        if is_killed_at_stop {
+            supervisor.show_last_exit(unit);
+        }
         supervisor.set_unadmitted(unit, false);
-        supervisor.fail_for_good(unit, &self.stop)
+        let status = supervisor.fail_for_good(unit, &self.stop);
+        if !is_killed_at_stop {
+            supervisor.show_last_exit(unit);
+        }
+        status
     }
 
     /// Leaves the unit inactive.

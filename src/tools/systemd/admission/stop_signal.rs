@@ -12,9 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
-use super::{
-    FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, extend_start_timeout, notify_systemd,
-};
+use super::{FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, notify_systemd};
 use crate::os::clock;
 use crate::runtime::systemd::properties::ActiveState;
 
@@ -58,8 +56,10 @@ impl<'a> StopSignal<'a> {
     }
 
     /// Waits until the unit is stopped, then returns the status that marks it as failed.
+    /// The unit's status text stays as it is.
     pub(super) fn fail_when_stopped(&self) -> ExitCode {
-        extend_start_timeout(STOP_WAIT_TIMEOUT, "");
+        let timeout = STOP_WAIT_TIMEOUT + TIMEOUT_MARGIN;
+        notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
         self.arrives_within(STOP_WAIT_TIMEOUT);
         ExitCode::from(FAILED)
     }

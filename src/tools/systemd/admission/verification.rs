@@ -15,6 +15,7 @@ use crate::runtime::systemd::properties::ActiveState;
 use crate::util::report::print_stderr;
 
 /// The exit status of a failed verification, which tells it from a failed hook in the journal.
+/// A parked unit fails with the status of its service instead, if it can.
 pub(crate) const REFUSED: u8 = 254;
 
 impl Supervisor {
@@ -31,17 +32,21 @@ impl Supervisor {
             let stop = StopSignal::watch(self, unit);
             self.set_unadmitted(unit, false);
             self.fail_for_good(unit, &stop);
-        } else if self.unadmitted_file(unit).exists() || !self.state_dir.exists() {
+
+            let last_exit = self.show_last_exit(unit);
+            return ExitCode::from(self.refusal_status(unit, last_exit));
+        }
+
+        if self.unadmitted_file(unit).exists() || !self.state_dir.exists() {
             print_stderr(format_args!(
                 "cannot start {unit}: its ExecCondition= command has not allowed it"
             ));
-        } else {
-            // The next start needs an admission of its own.
-            self.set_unadmitted(unit, true);
-            return ExitCode::SUCCESS;
+            return ExitCode::from(REFUSED);
         }
 
-        ExitCode::from(REFUSED)
+        // The next start needs an admission of its own.
+        self.set_unadmitted(unit, true);
+        ExitCode::SUCCESS
     }
 
     /// Stops a starting unit that is parked, or whose supervisor gives up. Returns the status that

@@ -403,7 +403,10 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     // systemd does not number the runs of a unit, but each one begins later than the last.
     row.generation = unit.number(STARTED_AT) / 1000;
     row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
-    row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
+    // The text of a unit that is down is for systemctl, and would repeat the cause.
+    if !unit.active_state().is_down() {
+        row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
+    }
     row.health = match state {
         State::Up => health::failing_checks(unit.get("StatusText")).map(Into::into),
         _ => None,
