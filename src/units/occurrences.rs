@@ -12,7 +12,8 @@ use super::{Deviation, Rendering, Weight};
 use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
-const RETIRED: [&str; 3] = ["manual-start-counts", "signals-group", "stop-while-waiting"];
+const RETIRED: [&str; 4] =
+    ["external-blocks-boot", "manual-start-counts", "signals-group", "stop-while-waiting"];
 
 /// A deviation that follows from the plan.
 struct PlanDeviation {
@@ -179,7 +180,6 @@ const URGENT: &[&str] = &[
     "no-failover",
     "working-directory",
     "secret-in-unit",
-    "external-blocks-boot",
     "start-limit",
     "stop-takes-along",
     "no-waiting",

@@ -20,7 +20,7 @@ use woodward_engine::spec::{Exhausted, Restart};
 
 use super::read::Loaded;
 use super::service::NO_RATE_LIMIT;
-use super::{Choice, Deviates, Deviation, Release};
+use super::{Choice, Deviates, Deviation, Release, boot_order};
 use super::{Error, Mode, Options, Rendering, Scope, Section, Unit, escape, hardening, names};
 use crate::plan::resources::LEAVES;
 use crate::plan::{Plan, outline};
@@ -61,6 +61,7 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
         Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
     add_description(&mut unit, plan, options);
     if options.scope == Scope::System {
+        boot_order::add_to_service(&mut unit);
         order_after_network(&mut unit);
     }
 

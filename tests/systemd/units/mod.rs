@@ -10,6 +10,7 @@
 //! Those in `ordinary` have the default semantics and the keys of real sites, and an administrator
 //! works on them.
 
+mod absent_hardware;
 mod acs;
 mod applies;
 mod apply_order;
@@ -30,6 +31,7 @@ mod operator;
 mod output;
 mod parked_status;
 mod plain;
+mod plain_returns;
 mod private_environment;
 mod process;
 pub mod random_tree;

@@ -68,7 +68,7 @@ fn a_web_stack_runs_without_woodward() {
     let report = bed.sh("woodward units generate --plain /srv/site/site.toml -o /run/units");
     assert_eq!(
         bed.sh("ls -A /run/units | wc -l; ! grep -r -e woodward -e teapot /run/units"),
-        "12",
+        "16",
         "{report}"
     );
 
@@ -181,8 +181,9 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
     check("[failover]\nnodes = ['a', 'b']", &[], 78, "it is a failover group");
     check("", &["--strict"], 78, "use --accept no-limit\n");
     let keys = "intensity = 5";
-    check(keys, &["--strict"], 78, "use --accept no-escalation\n");
-    check(keys, &["--strict", "--dry-run", "--accept=no-escalation"], 0, "no-escalation, accepted");
+    check(keys, &["--strict"], 78, "use --accept no-escalation,no-limit\n");
+    let accept = "--accept=no-escalation,no-limit,external-blocks-boot,stop-takes-along";
+    check(keys, &["--strict", "--dry-run", accept], 0, "no-escalation, accepted");
     check("defaults.limit.exhausted = 'park'", &["--strict"], 0, "3 new");
     let keys = "defaults.limit.exhausted = 'park'\nshutdown = '1m'\ninitial_start = 'fail'";
     check(keys, &["--strict"], 0, "no-supervisor:");
@@ -193,7 +194,7 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
 const EXPORT: &str = "woodward units generate --plain /proof/t.toml -o /etc/systemd/system";
 
 /// Boots, runs `preparation`, and starts the plain units of the tree `t` with these keys.
-fn started(preparation: &str, keys: &str) -> Bed {
+pub(super) fn started(preparation: &str, keys: &str) -> Bed {
     let mut bed = Bed::up();
     fs::write(bed.path().join("t.toml"), format!("id = 't'\norder = 'dependencies'\n{keys}"))
         .expect("a tree can be written");
@@ -206,12 +207,12 @@ fn started(preparation: &str, keys: &str) -> Bed {
 }
 
 #[test]
-fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
+fn a_site_recovers_whenever_its_migration_succeeds() {
     let mut bed = started(
         "",
-        "defaults.backoff = false\nintensity = 0
+        "defaults.backoff = false
         [[child]]\nid = 'migrate'\nkind = 'init'\ncommand = ['sh', '-c', 'echo run >>/run/runs; test -e /run/fixed']
-        [[child]]\neach.n = 2\nid = 'app${n}'\nuser = 'games'\nharden = 'strict'\ncommand = 'sleep infinity'",
+        [[child]]\neach.n = 2\nid = 'app${n}'\nlimit.intensity = 0\nuser = 'games'\nharden = 'strict'\ncommand = 'sleep infinity'",
     );
     bed.wait("[ $(journalctl -u t-app0 | grep -c status=255) -gt 4 ]");
     assert_eq!(bed.sh("cat /run/runs; systemctl show -P ExecMainPID t-app0"), "run\n0");
@@ -224,10 +225,6 @@ fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
 
     bed.sh("rm /run/fixed; ! systemctl restart t-migrate");
     assert_eq!(bed.sh(pids), before);
-
-    bed.sh("touch /run/fixed; systemctl start t-migrate");
-    bed.sh("systemctl kill --kill-whom=main -s KILL t-app0");
-    bed.wait("systemctl -q is-failed t-app0");
 }
 
 #[test]
@@ -437,7 +434,7 @@ fn each_start_of_a_manual_one_shot_runs_it() {
 }
 
 #[test]
-fn a_service_waits_for_a_one_shot_without_a_shell_and_keeps_its_start_limit() {
+fn a_service_waits_for_a_one_shot_without_a_shell() {
     let mut bed = started(
         "mkdir -p /srv/app/bin /run/lib; ln -s /bin/sleep /srv/app/bin/sleep
         for name in $(ldd /bin/systemctl | grep -o 'lib[a-z]*[.]so[.0-9]* =' | grep -v '^libc[.]' | tr -d =); do echo >/run/lib/$name; done",
@@ -458,8 +455,6 @@ fn a_service_waits_for_a_one_shot_without_a_shell_and_keeps_its_start_limit() {
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
     bed.wait("systemctl -q is-active t-app && systemctl -q is-active t-lenient");
-    bed.sh("systemctl kill --kill-whom=main -s KILL t-app");
-    bed.wait("systemctl -q is-failed t-app");
 }
 
 #[test]
@@ -483,4 +478,56 @@ fn services_share_the_unit_that_creates_their_directories_unless_a_one_shot_is_b
         "games"
     );
     assert_eq!(bed.sh_unchecked("systemctl is-active t-a"), "inactive");
+}
+
+#[test]
+fn only_a_limit_without_retries_is_a_start_limit() {
+    let service = |id: &str, keys: &str| {
+        format!("[[child]]\nid = '{id}'\ncommand = 'sleep infinity'\n{keys}\n")
+    };
+    let tree = [
+        "intensity = 1\ndefaults.backoff = false\n".to_owned(),
+        service("usual", ""),
+        service("retried", "limit = { intensity = 1, retry_after = '1m' }"),
+        service("supply", "limit.intensity = 1"),
+        "[[child]]\nid = 'setup'\nkind = 'oneshot'\ncommand = 'true'\n".to_owned(),
+        service("waiter", "limit.intensity = 1\nafter = ['setup']"),
+    ];
+    let mut bed = started("", &tree.concat());
+
+    bed.sh("for _ in $(seq 7); do systemctl restart t-usual t-retried t-waiter || break; done");
+    assert_eq!(bed.sh("systemctl is-active t-usual t-retried t-waiter | uniq"), "active");
+    assert_eq!(bed.sh("systemctl show -P RestartUSec t-usual"), "1s");
+
+    bed.sh("systemctl restart t-supply && ! systemctl restart t-supply");
+    assert_eq!(bed.sh("systemctl show -P Result t-supply"), "start-limit-hit");
+    bed.sh("! ls /etc/systemd/system | grep wait@");
+}
+
+#[test]
+fn a_one_shot_is_repeated_only_if_it_asks_for_that() {
+    let directory = Directory::new();
+
+    for (top, keys, is_repeated, is_reported) in [
+        ("", "", false, false),
+        ("defaults.restart = 'transient'", "", false, false),
+        ("semantics = 'otp'", "", false, false),
+        ("", "restart_force_exit_status = [75]", false, true),
+        ("", "restart = 'transient'", true, false),
+        ("", "limit.intensity = 2", true, false),
+    ] {
+        let one_shot = "[[child]]\nid = 'a'\nkind = 'oneshot'\ncommand = 'false'";
+        directory.write("t.toml", &format!("id = 't'\n{top}\n{one_shot}\n{keys}"));
+        let report = directory.client_ok(&[
+            "units",
+            "generate",
+            "--plain",
+            "--systemd=252",
+            "--json",
+            "t.toml",
+        ]);
+
+        assert_eq!(report.contains("Restart="), is_repeated, "{top} {keys}: {report}");
+        assert_eq!(report.contains("ignored-key"), is_reported, "{top} {keys}: {report}");
+    }
 }

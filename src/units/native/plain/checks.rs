@@ -61,7 +61,8 @@ pub(super) fn is_active(node: &Node<'_>, options: &Options) -> Vec<String> {
         .collect()
 }
 
-fn systemctl(options: &Options) -> &'static str {
+/// Returns the beginning of a `systemctl` command for the units' manager.
+pub(super) fn systemctl(options: &Options) -> &'static str {
     if options.scope == Scope::System { "/bin/systemctl" } else { "/bin/systemctl --user" }
 }
 
@@ -144,29 +145,6 @@ pub(super) fn start_unit(root: &Node<'_>, target: &str, options: &Options) -> Un
     set(&mut unit, Section::Unit, "StopWhenUnneeded", "yes");
     set(&mut unit, Section::Service, "RemainAfterExit", "yes");
     unit
-}
-
-/// Makes each start of a service pull in the [`wait_unit`].
-pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
-    pull_in(service, &format!("{}.wait@%N.service", root.stem));
-}
-
-/// Returns the template that clears the start count of a service whose last start has failed a
-/// check. Without it, the wait for a one-shot would use up the service's start limit within
-/// seconds.
-pub(super) fn wait_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
-    let systemctl = systemctl(options);
-    let script = format!(
-        "{systemctl} show -P ExecStartPre $0 | grep -q 'LD_LIBRARY_PATH.*is-active.*status=[1-9]' && {systemctl} reset-failed $0"
-    );
-
-    helper(
-        root,
-        "wait",
-        "Resets the start limit of %i while it waits for a one-shot",
-        &script,
-        target,
-    )
 }
 
 /// Returns a template that runs a script, whose `$0` is the service that the instance is named

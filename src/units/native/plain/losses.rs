@@ -33,11 +33,7 @@ const STRICT: &[(&str, &str)] = &[
     ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
     (
         "no-limit",
-        "a service that restarts with another, is lazy or would be retried after parking has no start limit, so a crash loop never fails its unit",
-    ),
-    (
-        "stop-takes-along",
-        "a service stops with those that it restarts with; start the target to bring it back",
+        "a crash loop never fails the unit; only a service with its own `limit` without `retry_after` has a start limit, unless it restarts with another, is lazy or waits for a one-shot",
     ),
     ("no-waiting", "a service starts, and its crashes count, while a service in `after` is down"),
     (
@@ -73,8 +69,8 @@ const NOTABLE: &[(&str, &str)] = &[
         "a unit stays failed at its start limit, which also counts manual starts; use systemctl reset-failed",
     ),
     (
-        "external-blocks-boot",
-        "while an external child is absent, the later services, the target and the boot wait without a limit",
+        "group-stops",
+        "stopping a service also stops its restart group, until that service starts again",
     ),
     (
         "not-retried",
@@ -221,7 +217,7 @@ pub(super) fn find(
         if let NodeKind::Worker(spec) | NodeKind::Template(spec) = node.kind
             && let Some(worker) = plan.workers.get(spec.key.0 as usize)
         {
-            let rules = of_supervision(plan, layout, at, spec)
+            let rules = of_supervision(plan, layout, at, spec, &keys[at])
                 .into_iter()
                 .chain(of_process(worker, options));
             own.extend(
@@ -289,6 +285,9 @@ fn of_values(layout: &Layout<'_>, at: NodeIndex) -> Vec<Loss> {
             found
                 .push(Loss::ignored(&node.path, "the rule that a failed init step stops the tree"));
         }
+        NodeKind::Worker(worker) if worker.runs_once() && !worker.ends.force.is_empty() => {
+            found.push(Loss::ignored(&node.path, "`restart_force_exit_status` of a one-shot"));
+        }
         _ => {}
     }
     found
@@ -300,27 +299,31 @@ fn of_supervision(
     layout: &Layout<'_>,
     at: NodeIndex,
     spec: &Worker,
+    keys: &[ExportedKey],
 ) -> Vec<(&'static str, bool)> {
     let node = &layout.nodes[at];
-    let is_counted = is_restarted(node) && !spec.is_external();
-    let is_limited = start_limit(layout, at).is_some();
+    let is_counted = is_restarted(node, keys) && !spec.is_external();
+    let is_limited = start_limit(layout, at, keys).is_some();
     let is_alone = layout.nodes.len() == 2 && plan.tree.root.exhausted != Exhausted::Reboot;
     let parks = node.limit().is_some_and(|limit| limit.exhausted == Exhausted::Park);
     let has_after = steps(layout, at)
         .any(|step| layout.nodes[step].child.is_some_and(|it| !it.after.is_empty()));
+    let has_restart_group = !node.is_job()
+        && steps(layout, at)
+            .flat_map(|step| layout.restarted_by(step))
+            .any(|other| is_service(layout, other));
 
     vec![
         ("no-escalation", is_counted && !is_alone && !parks),
         ("no-limit", is_counted && !is_limited),
         ("no-parking", is_counted && node.limit().is_some_and(|it| it.retry_after.is_some())),
         ("start-limit", is_limited),
-        ("stop-takes-along", !leaders(layout, at).is_empty()),
+        ("group-stops", has_restart_group),
         ("no-waiting", has_after && !node.is_job()),
         (
             "not-retried",
-            !is_restarted(node) && !node.is_job() && !checks::required(layout, at).is_empty(),
+            !is_restarted(node, keys) && !node.is_job() && !checks::required(layout, at).is_empty(),
         ),
-        ("external-blocks-boot", spec.is_external()),
         ("backoff-rules", is_counted && gate::backoff(node).is_some()),
     ]
 }

@@ -8,6 +8,7 @@
 //! mod          the relations and the restarts
 //! process      what a service runs
 //! checks       the units that must be active before a start
+//! returns      the start of a service that has stopped with another
 //! directories  `directories`
 //! losses       what systemd cannot express
 //! text         the layout of a file
@@ -20,6 +21,7 @@ mod checks;
 mod directories;
 pub(crate) mod losses;
 mod process;
+mod returns;
 pub(crate) mod text;
 
 use std::collections::HashSet;
@@ -34,8 +36,8 @@ use crate::tree::keys::Plain;
 use crate::tree::{ExportedKey, TreeKeys};
 use crate::units::service::{BLOCK_DEVICES, keeps_daemon};
 use crate::units::{
-    Deviates, Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse,
-    sockets, template,
+    Deviates, Error, Options, Release, Rendering, Scope, Section, Unit, boot_order, escape,
+    readiness, refuse, sockets, template,
 };
 
 /// The most earlier siblings that a unit names in a long list. Each of them is ordered after the
@@ -91,6 +93,7 @@ pub(crate) fn render(
             &layout,
             at,
             (&sockets::restarted(&described, child), spec),
+            &keys[at],
             options,
             &mut service,
         );
@@ -116,10 +119,6 @@ pub(crate) fn render(
 
         checks::add_lines(&layout, required, &described, options, &mut service);
         needed.state |= !required.is_empty() && checks::needs_bus(&described, options);
-        if !required.is_empty() && start_limit(&layout, at).is_some() {
-            checks::spare_start_limit(root, &mut service);
-            needed.wait = true;
-        }
         template::fill(&mut service);
         let sockets = process::sockets(
             &mut service,
@@ -141,6 +140,7 @@ pub(crate) fn render(
         let timer = job_timer(node, &described, &target.name, options, &mut rendering.deviations);
         rendering.units.extend(timer);
     }
+    returns::add_units(&layout, &target.name, options, &mut rendering.units);
     rendering.units.extend(helper_units(&needed, root, &target.name, options));
 
     add_target_lines(&mut target, root, &wanted, options);
@@ -157,7 +157,6 @@ pub(crate) fn render(
 struct NeededHelpers {
     start: bool,
     state: bool,
-    wait: bool,
 }
 
 fn helper_units(
@@ -172,9 +171,6 @@ fn helper_units(
     }
     if needed.state {
         units.push(checks::state_unit(root, target));
-    }
-    if needed.wait {
-        units.push(checks::wait_unit(root, target, options));
     }
     units
 }
@@ -201,6 +197,9 @@ fn add_target_lines(target: &mut Unit, root: &Node<'_>, wanted: &[String], optio
     let is_system = options.scope == Scope::System;
     set(target, Section::Unit, "Description", escape::text(root.description.unwrap_or(&root.path)));
     set(target, Section::Unit, "Wants", wanted.join(" "));
+    if is_system {
+        boot_order::add_to_target(target, wanted);
+    }
     set(
         target,
         Section::Install,
@@ -376,31 +375,31 @@ fn add_final_state(
     }
 }
 
-/// Returns whether systemd restarts a node's unit after a failure.
-fn is_restarted(node: &Node<'_>) -> bool {
+/// Returns whether systemd restarts the unit of a node with these `keys` after a failure.
+fn is_restarted(node: &Node<'_>, keys: &[ExportedKey]) -> bool {
+    let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = node.kind else { return false };
+    // With OTP's semantics, only a supervisor ends the retries of a one-shot, and it has no unit.
+    let asks_for_retries = keys.iter().any(|key| ["restart", "limit"].contains(&&*key.name));
+
     !node.has_restart_type(Restart::Temporary)
         && !node.runs_once()
-        && !matches!(node.kind, NodeKind::Worker(worker) if worker.init)
+        && !worker.init
+        && (!worker.oneshot || asks_for_retries)
 }
 
-/// Returns the restarts that a unit's start limit allows, and their period in seconds.
+/// Returns the restarts that a unit's start limit allows, and their period in seconds. A unit has
+/// one only if the tree gives up on that service for good.
 ///
-/// systemd also counts the starts that another unit's crash or a client has caused, so such a unit
-/// has no limit. Neither has a unit that the tree would try again later.
-fn start_limit(layout: &Layout<'_>, at: NodeIndex) -> Option<(u32, u32)> {
+/// systemd also counts the starts that another unit's crash or a client has caused, and those that
+/// fail while a one-shot has not succeeded. Such a unit has no limit either.
+fn start_limit(layout: &Layout<'_>, at: NodeIndex, keys: &[ExportedKey]) -> Option<(u32, u32)> {
     let node = &layout.nodes[at];
-    let (_, supervisor) = layout.supervisor_of(at)?;
-    let (intensity, period, retry_after) = match node.limit() {
-        Some(own) => (own.intensity, own.period, own.retry_after),
-        None => (supervisor.intensity, supervisor.period, supervisor.retry_after),
-    };
+    let limit = node.limit()?;
 
-    let is_limited = is_restarted(node)
-        && period > 0
-        && retry_after.is_none()
-        && !node.lazy
-        && leaders(layout, at).is_empty();
-    is_limited.then_some((intensity, period))
+    let is_final = is_restarted(node, keys) && limit.period > 0 && limit.retry_after.is_none();
+    let has_other_starts =
+        node.lazy || !leaders(layout, at).is_empty() || !checks::required(layout, at).is_empty();
+    if is_final && !has_other_starts { Some((limit.intensity, limit.period)) } else { None }
 }
 
 /// Adds the restart type, the exit statuses, the start limit and the delay.
@@ -408,12 +407,13 @@ fn add_restarts(
     layout: &Layout<'_>,
     at: NodeIndex,
     (child, spec): (&Child, &Worker),
+    keys: &[ExportedKey],
     options: &Options,
     unit: &mut Unit,
 ) {
     let node = &layout.nodes[at];
     worker::add_exit_statuses(child, spec, unit);
-    if !is_restarted(node) {
+    if !is_restarted(node, keys) {
         unit.lines.retain(|line| !line.key.starts_with("Restart"));
         set(unit, Section::Unit, "StartLimitIntervalSec", "0");
         return;
@@ -427,7 +427,7 @@ fn add_restarts(
 
     let backoff = gate::backoff(node);
     let mut delay = backoff.map(|backoff| backoff.first.min(backoff.max));
-    if let Some((intensity, period)) = start_limit(layout, at) {
+    if let Some((intensity, period)) = start_limit(layout, at, keys) {
         set(
             unit,
             Section::Unit,
@@ -437,9 +437,6 @@ fn add_restarts(
         set(unit, Section::Unit, "StartLimitBurst", intensity.saturating_add(1).to_string());
     } else {
         set(unit, Section::Unit, "StartLimitIntervalSec", "0");
-        delay = delay.max(Some(UNLIMITED_DELAY));
-    }
-    if !checks::required(layout, at).is_empty() {
         delay = delay.max(Some(UNLIMITED_DELAY));
     }
 

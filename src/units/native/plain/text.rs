@@ -9,7 +9,8 @@ use crate::util::values::quantities::show_size;
 /// sandbox.
 const ORDER: &[&[&str]] = &[
     &["Description", "Documentation"],
-    &["Wants", "Requires", "After", "PartOf", "StopPropagatedFrom", "Condition", "StartLimit"],
+    &["DefaultDependencies", "Wants", "Requires", "After", "Conflicts", "Before"],
+    &["PartOf", "StopPropagatedFrom", "Condition", "StartLimit"],
     &["Type", "RemainAfterExit", "NotifyAccess", "Sockets"],
     &[
         "ExecCondition",
