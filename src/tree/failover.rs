@@ -15,6 +15,7 @@ use super::syntax::decoded::{DecodedTable, TypedValue};
 use super::syntax::value::{Table, TableEntry, Value};
 use crate::plan::WorkerPlan;
 pub use crate::plan::failover::*;
+use crate::plan::mounts::is_for_one_host;
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 use crate::util::values::encoding;
@@ -38,6 +39,21 @@ pub(super) fn warn_about_lasting_steps(report: &mut Report, tree: &Table, worker
         report.warning(entry.key_span, message).hint(
             "for a disk, use a child with `mount`; otherwise use `before_start` and `after_stop` of a service",
         );
+    }
+}
+
+/// Makes a takeover wait for an operator if the group has no `fencing`, and has a `mount` child for
+/// a disk that only one node may mount.
+pub(super) fn protect_disks(failover: &mut Failover, workers: &[WorkerPlan]) {
+    let group = &mut failover.group;
+    let mut points = workers.iter().filter_map(|worker| worker.mount.as_deref());
+
+    if group.fencing == Fencing::None
+        && group.nodes.len() > 1
+        && !failover.pacemaker
+        && points.any(is_for_one_host)
+    {
+        group.fencing = Fencing::Manual;
     }
 }
 

@@ -496,6 +496,16 @@ impl ClusterProblems {
             GroupHealth::NoFault(if is_up { Condition::Healthy } else { Condition::Starting })
         } else if self.is_cut_off() || view.pause.is_some() {
             GroupHealth::NoFault(Condition::Unknown)
+        } else if view.unconfirmed_owner(group).is_some() {
+            let mut finding = texts::needs_operator(name, node);
+            if let Some(details) = &mut finding.cluster {
+                // The node that has declared the owner dead announces it.
+                let witness = view.register.member(node).and_then(|it| it.fenced.as_ref());
+                details.is_delegated = witness.is_some_and(|it| {
+                    *it != self.me && group.nodes.contains(it) && is_alive(view, it)
+                });
+            }
+            down(finding, CERTAIN)
         } else {
             let cause = format!(
                 "Its node {node} sends no heartbeats, and no other node has taken it over."

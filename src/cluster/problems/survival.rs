@@ -33,7 +33,7 @@ const CERTIFICATE: &str = "certificate";
 fn classify(obstacle: &Obstacle) -> Option<(String, u64)> {
     let of = |cause: &str, subject: &str, time| Some((format!("{cause} {subject}"), time));
     match obstacle {
-        Obstacle::Alone | Obstacle::CutOff(_) => None,
+        Obstacle::Alone | Obstacle::NeedsOperator | Obstacle::CutOff(_) => None,
         Obstacle::OtherRelease { .. } | Obstacle::Deploying(_) | Obstacle::FailedRelease { .. } => {
             None
         }

@@ -130,6 +130,26 @@ pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
 }
 
+/// Describes a group without `fencing` whose disk a lost node may still have mounted.
+pub(super) fn needs_operator(group: &str, node: &str) -> Finding {
+    let text = Text {
+        kind: ProblemKind::GroupBroken,
+        severity: Critical,
+        group,
+        headline: format!("{group} is down, and its failover needs an operator"),
+        cause: format!(
+            "{node} sends no heartbeats, and may still have the disk mounted. {group} has no `fencing`, and a second \
+             mount would destroy its data."
+        ),
+        advice: format!(
+            "Power off {node}, and then run `woodward cluster confirm {node}`. If {node} rejoins first, {group} starts by \
+             itself."
+        ),
+    };
+    let finding = text.until(EventKind::GroupActive, format!("{group} is up again"));
+    with_route(finding, Some(node), NO_NODE)
+}
+
 /// Describes a group that must not start, because another node has its disk or may have it, or
 /// because the mount on `stale_holder` is stale.
 pub(super) fn waits_for_disk(group: &str, clause: &str, stale_holder: Option<&Name>) -> Finding {

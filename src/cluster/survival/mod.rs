@@ -304,6 +304,10 @@ impl Evidence<'_> {
                 .flatten()
                 .find_map(|node| self.certificate_risk(node)),
         );
+        // This one is permanent, so the advice for any other obstacle comes first.
+        if group.fencing == Fencing::Manual {
+            found.push(Obstacle::NeedsOperator);
+        }
         found
     }
 

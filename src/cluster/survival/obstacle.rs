@@ -15,6 +15,8 @@ pub(crate) enum Obstacle {
     },
     /// The group lists no other node.
     Alone,
+    /// The group has a disk that only one node may mount, and no `fencing`.
+    NeedsOperator,
     Drained(Name),
     /// The node was shut down, or has never joined.
     Left(Name),
@@ -127,6 +129,7 @@ impl Obstacle {
         match self {
             Obstacle::Suspended { .. }
             | Obstacle::Alone
+            | Obstacle::NeedsOperator
             | Obstacle::Drained(_)
             | Obstacle::Left(_) => true,
             Obstacle::NoQuorum { cause, .. } => {
@@ -142,6 +145,10 @@ impl Obstacle {
             Obstacle::Suspended { is_pause: true } => "failover is paused".to_owned(),
             Obstacle::Suspended { is_pause: false } => "maintenance mode is on".to_owned(),
             Obstacle::Alone => "`nodes` lists no other node".to_owned(),
+            Obstacle::NeedsOperator => {
+                "the failover needs an operator, because the group has a shared disk and no `fencing`"
+                    .to_owned()
+            }
             Obstacle::Drained(node) => format!("{node} is drained"),
             Obstacle::Left(node) => format!("{node} is not in the cluster"),
             Obstacle::Dead(node) => format!("{node} is dead"),
@@ -211,6 +218,10 @@ impl Obstacle {
                 format!("When the work is done, run `woodward cluster {mode} off`.")
             }
             Obstacle::Alone => "Add a standby to `nodes`.".to_owned(),
+            Obstacle::NeedsOperator => {
+                "Add `fencing` to [failover]. Otherwise power off a lost node, and run `woodward cluster confirm NODE`."
+                    .to_owned()
+            }
             Obstacle::Drained(node) => format!("When the work is done, run `woodward cluster undrain {node}`."),
             Obstacle::Left(node) => format!("Start woodward on {node}, with the same `etcd` and `cluster` settings."),
             Obstacle::Dead(node) | Obstacle::Overdue(node) => {

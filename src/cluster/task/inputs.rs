@@ -27,11 +27,18 @@ impl Task {
             let plans = self.dispatcher.plan_headers();
             let plan = plans.iter().find(|plan| *plan.tree.id == **group);
             let failover = plan.and_then(|plan| plan.failover.as_ref());
+            let consequence = match failover.map_or(Fencing::None, |it| it.group.fencing) {
+                Fencing::None => None,
+                Fencing::Manual => Some("the takeover will wait for `woodward cluster confirm`"),
+                Fencing::BestEffort | Fencing::Required => {
+                    Some("the node that takes over will power off this host")
+                }
+            };
             if self.requests.is_leaving()
-                && failover.is_some_and(|failover| failover.group.fencing != Fencing::None)
+                && let Some(consequence) = consequence
             {
-                let text = "warning: its cleanup has failed, so the node that takes over will power off this host";
-                self.record.note(group, 0, "hook_failed", text.to_owned());
+                let text = format!("warning: its cleanup has failed, so {consequence}");
+                self.record.note(group, 0, "hook_failed", text);
             }
         }
 

@@ -1,8 +1,8 @@
 //! Corrects the preview of a failure, which only places groups, by what would keep a takeover from
 //! working.
 
-use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::{Fencing, Group, Name};
 
 use super::status::Foretold;
 use crate::cluster::Handle;
@@ -44,6 +44,18 @@ pub(super) fn with_obstacles(
             let mut risks = obstacles.into_iter().chain(evidence.risks(&standby));
             let risk = risks.find(|risk| !matches!(risk, Obstacle::Unchecked(_)));
             forecast.why = risk.map(|risk| format!("this may fail, because {}", risk.clause()));
+        }
+    }
+
+    for forecast in forecasts.iter_mut().filter(|forecast| forecast.to.is_some()) {
+        let is_manual =
+            |group: &Group| *group.name == *forecast.group && group.fencing == Fencing::Manual;
+        if view.groups.iter().any(is_manual) {
+            let wait = Obstacle::NeedsOperator.clause();
+            forecast.why = Some(match forecast.why.take() {
+                Some(why) => format!("{wait}; {why}"),
+                None => wait,
+            });
         }
     }
 

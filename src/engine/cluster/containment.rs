@@ -5,6 +5,9 @@
 //! fencing, this node ends its term, so that the next node fences it like a lost one. Otherwise it
 //! is retried here, which also repeats its hooks. Without fencing, nothing protects a group from a
 //! lost node, so it is handed over when this node shuts down.
+//!
+//! With [`Fencing::Manual`], no fence would follow the end of the term, so the group is retried
+//! here. A node that shuts down ends its term all the same, and the takeover waits for an operator.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
@@ -68,14 +71,16 @@ impl Cluster {
     /// Returns whether ending the term would let another node run a group. In a shutdown, the other
     /// groups stop first.
     fn is_fencing_due(&self, i: usize) -> bool {
-        if self.config.groups[i].fencing == Fencing::None {
+        let fencing = self.config.groups[i].fencing;
+        if fencing == Fencing::None {
             return false;
         }
         if self.leaving.is_some() {
             let mut groups = self.config.groups.iter().zip(&self.local_groups);
             groups.all(|(group, local)| local.held(&group.name).is_none())
         } else {
-            self.register.maintenance().is_none()
+            fencing.has_agents()
+                && self.register.maintenance().is_none()
                 && self.alternative_node(i, &self.placement()).is_some()
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! Groups without fencing are reassigned at once. [`Fencing::BestEffort`] waits for the attempt,
 //! and [`Fencing::Required`] waits for its success. A failed attempt is repeated.
+//! [`Fencing::Manual`] makes no attempt, and waits for an operator or for the node's return.
 //!
 //! A node that was only briefly unreachable may come back before its power is cut, and then loses
 //! power while it is working. It is therefore given time to boot, and that time doubles whenever it
@@ -14,7 +15,7 @@
 use super::machine::Cluster;
 use super::owners::STAGGER;
 use super::place::Presence;
-use super::{Effect, Fact, Fenced, Fencing, Name};
+use super::{Effect, Fact, Fenced, Fencing, Group, Name, View};
 use crate::interface::time::Time;
 use std::time::Duration;
 
@@ -64,6 +65,23 @@ impl FenceAttempt {
             FenceState::Failed { why, .. } | FenceState::Running { before: Some((_, why)) } => {
                 Fenced::Failed(why.clone())
             }
+        }
+    }
+}
+
+impl View {
+    /// Returns the lost owner of a group, if the takeover waits for an operator to confirm that it
+    /// is off.
+    pub fn unconfirmed_owner(&self, group: &Group) -> Option<&Name> {
+        let node = self.register.owner(&group.name)?.1.node.as_ref()?;
+        let ended_by = self.register.member(node)?.fenced.as_ref()?;
+        let is_off = self.register.is_off(node)
+            || self.fences.iter().any(|(of, state)| of == node && *state == Fenced::Off);
+
+        if group.fencing == Fencing::Manual && ended_by != node && !is_off {
+            Some(node)
+        } else {
+            None
         }
     }
 }
@@ -130,14 +148,14 @@ impl Cluster {
         }
     }
 
-    /// Returns the groups of a dead node that can be reassigned only after the node has been
-    /// fenced.
+    /// Returns the groups of a dead node that can be reassigned only after their agents have fenced
+    /// the node.
     fn groups_awaiting_fencing(&self, node: &Name) -> Vec<Name> {
         let ended = self.register.member(node).and_then(|member| member.fenced.as_ref());
         if ended.is_none_or(|by| by == node) || *node == self.config.me {
             return Vec::new();
         }
-        let groups = self.config.groups.iter().filter(|group| group.fencing != Fencing::None);
+        let groups = self.config.groups.iter().filter(|group| group.fencing.has_agents());
         let owned = groups.filter(|group| {
             self.register
                 .owner(&group.name)

@@ -19,7 +19,7 @@ use super::prepare::Preparation;
 use super::register::{State, Why};
 use super::term::Membership;
 use super::trial::Trial;
-use super::{DiskReport, Down, Effect, Epoch, Fact, Fencing, Held, MountHistory, Name};
+use super::{DiskReport, Down, Effect, Epoch, Fact, Held, MountHistory, Name};
 use crate::interface::time::Time;
 use std::collections::BTreeMap;
 
@@ -368,7 +368,7 @@ impl Cluster {
 
     /// Handles a group whose processes do not exit.
     ///
-    /// If the group uses fencing, this node ends its term and stays away long enough for the others
+    /// If the group has fence agents, this node ends its term and stays away long enough for the others
     /// to fence it and take over. Otherwise no node may start the group while any of its
     /// processes remains here.
     pub(super) fn handle_group_stuck(
@@ -392,7 +392,7 @@ impl Cluster {
         if self.local_groups[i].stuck.replace(epoch) != Some(epoch) {
             effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         }
-        if self.config.groups[i].fencing != Fencing::None {
+        if self.config.groups[i].fencing.has_agents() {
             self.end_term_for_fencing(
                 format!("a process of {group} was killed but has not exited"),
                 effects,

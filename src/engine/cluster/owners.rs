@@ -510,8 +510,8 @@ impl Cluster {
             let (why, since) = match unowned {
                 Unowned::NoOwner => (Why::First, since),
                 Unowned::OwnerGone { node, why } => match (why, group.fencing) {
-                    (Why::Dead { silent, .. }, Fencing::BestEffort | Fencing::Required) => {
-                        match self.fenced_since(&node, group.fencing) {
+                    (Why::Dead { silent, .. }, fencing) if fencing != Fencing::None => {
+                        match self.fenced_since(&node, fencing) {
                             Some((fenced, at)) => (Why::Dead { silent, fenced: Some(fenced) }, at),
                             None => continue,
                         }

@@ -187,3 +187,8 @@ fn a_disk_is_never_mounted_twice_and_its_group_recovers() {
 fn no_group_starts_while_a_live_node_has_mounted_its_disk_manually() {
     check("manual mounts", FaultMix::ManualMounts);
 }
+
+#[test]
+fn a_disk_without_fencing_is_never_mounted_twice() {
+    check("unfenced disks", FaultMix::UnfencedDisks);
+}

@@ -118,6 +118,12 @@ pub(crate) fn declared_points(workers: &[WorkerPlan]) -> Vec<PathBuf> {
     workers.iter().filter_map(|worker| worker.mount.as_deref()).map(fstab::resolve).collect()
 }
 
+/// Returns whether only one host may mount a file system. That is assumed while fstab has no line
+/// for it.
+pub(crate) fn is_for_one_host(point: &Path) -> bool {
+    fstab::line_of(point).is_none_or(|line| !line.is_shareable())
+}
+
 /// Why a `mount` child cannot start on this host.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unmountable {

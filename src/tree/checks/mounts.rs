@@ -7,7 +7,7 @@ use std::path::Path;
 use woodward_engine::cluster::Fencing;
 use woodward_engine::spec::{Kind, Order, Supervisor};
 
-use crate::plan::mounts::MountCheck;
+use crate::plan::mounts::{MountCheck, is_for_one_host};
 use crate::plan::{ChildPath, Failover, WorkerPlan};
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::util::diagnostic::Report;
@@ -92,21 +92,20 @@ impl MountKeys {
 }
 
 fn check_failover(report: &mut Report, span: Span, point: &Path, failover: &Failover) {
-    let line = fstab::line_of(point);
-    if failover.group.nodes.len() < 2 || line.as_ref().is_some_and(|line| line.is_shareable()) {
+    if failover.group.nodes.len() < 2 || !is_for_one_host(point) {
         return;
     }
 
-    if failover.group.fencing == Fencing::None && !failover.pacemaker {
+    if failover.group.fencing == Fencing::Manual {
         let message = format!(
-            "without `fencing`, a takeover can mount {} while a lost node still has it",
+            "without `fencing`, a failover needs an operator, because a lost node may still have {} mounted",
             point.display()
         );
-        report
-            .warning(span, message)
-            .hint("add `fencing` to [failover]: two mounts of one disk destroy its data");
+        report.warning(span, message).hint(
+            "add `fencing` to [failover]; otherwise each takeover waits for `woodward cluster confirm`",
+        );
     }
-    if let Some(line) = line
+    if let Some(line) = fstab::line_of(point)
         && !line.is_noauto
     {
         report.warning(span, format!("a standby would mount {} by itself", point.display())).hint(

@@ -4,7 +4,7 @@ use crate::cluster_world::keeper::Phase;
 use crate::world::World;
 use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Order, Why};
-use woodward_engine::cluster::{Foreseen, Group, Key, Name, Request, Value};
+use woodward_engine::cluster::{Fencing, Foreseen, Group, Key, Name, Request, Value};
 
 /// Heals everything and checks that the cluster settles. Then it kills one node and drains one,
 /// checking the result each time.
@@ -196,6 +196,11 @@ fn check_node_failure(world: &mut World, at: &mut u64) {
     let longest = world.plan.durations.iter().map(|(start, _)| start * 2).max().unwrap_or(0);
     *at += world.plan.timing.wait.as_millis() as u64 + longest + 12_000;
     world.run(*at);
+    if world.plan.groups.iter().any(|group| group.fencing == Fencing::Manual) {
+        check_wait_for_operator(world, n, &running);
+        *at += longest + 12_000;
+        world.run(*at);
+    }
     if world.checker.violation.is_none() {
         check_placement(world, Some(n), false);
         check_preview(world, &running, &foreseen, revision);
@@ -206,6 +211,23 @@ fn check_node_failure(world: &mut World, at: &mut u64) {
     if world.checker.violation.is_none() {
         check_placement(world, None, true);
     }
+}
+
+/// Checks that no group that was `running` on the dead node `n` was taken over without an operator,
+/// and then confirms that the node is off.
+fn check_wait_for_operator(world: &mut World, n: usize, running: &[Name]) {
+    let is_taken = |group: &&Group| {
+        group.fencing == Fencing::Manual
+            && running.contains(&group.name)
+            && !up_at(world, &group.name).is_empty()
+    };
+    let taken = world.plan.groups.iter().find(is_taken).map(|group| group.name.clone());
+    if let Some(group) = taken {
+        world.checker.report_violation(|| format!("I9: {group} was taken over unconfirmed"));
+    }
+
+    let confirm = Request::Confirm { node: world.plan.nodes[n].clone(), order: Order::default() };
+    world.send_request((n + 1) % world.hosts.len(), confirm);
 }
 
 /// Drains a node and checks that every group that can run elsewhere has left it.

@@ -1,7 +1,7 @@
 //! A disk for each group, which a start mounts and an `after_stop` hook unmounts unless it is busy.
 //!
-//! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group without
-//! required fencing has lost contact with its node.
+//! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group that
+//! waits neither for required fencing nor for an operator has lost contact with its node.
 //!
 //! I10: a group does not start while a node whose heartbeats arrive has had its disk mounted since
 //! before the assignment.
@@ -198,7 +198,7 @@ impl World {
                 });
 
             mount.is_excused |= self.forgiven.contains(&group.name)
-                || is_lost && group.fencing != Fencing::Required;
+                || is_lost && matches!(group.fencing, Fencing::None | Fencing::BestEffort);
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{MS, Progress, SimEvent, World};
 use crate::cluster_world::keeper::Phase;
 use crate::plan::FaultKind;
-use woodward_engine::cluster::{Down, Event};
+use woodward_engine::cluster::{Down, Event, Request};
 use woodward_engine::event::ReqId;
 
 impl World {
@@ -116,6 +116,14 @@ impl World {
                 }
             }
             FaultKind::Wall(n, by) if begins => self.hosts[n].wall += by,
+            // An operator confirms only what is true.
+            FaultKind::Ask(_, Request::Confirm { node, .. })
+                if self
+                    .plan
+                    .nodes
+                    .iter()
+                    .zip(&self.hosts)
+                    .any(|(of, it)| *of == node && it.power) => {}
             FaultKind::Ask(n, request) if begins => self.send_request(n, request),
             _ => {}
         }

@@ -133,6 +133,9 @@ pub enum FaultMix {
     /// Like `Disks`, with declared disks that operators also mount, and with the leases of
     /// shutdowns.
     ManualMounts,
+    /// Like `Disks` or `ManualMounts`, without fence agents, and with operators who confirm that a
+    /// host is off.
+    UnfencedDisks,
 }
 
 impl Plan {
@@ -147,6 +150,10 @@ impl Plan {
         }
         if mix == FaultMix::ManualMounts {
             return Plan::new(seed, FaultMix::Disks).with_manual_mounts();
+        }
+        if mix == FaultMix::UnfencedDisks {
+            let base = if seed % 4 < 2 { FaultMix::Disks } else { FaultMix::ManualMounts };
+            return Plan::new(seed, base).without_fence_agents();
         }
         if mix == FaultMix::Shutdowns {
             let base = if seed.is_multiple_of(2) { FaultMix::Awake } else { FaultMix::Failsafe };
@@ -224,6 +231,35 @@ impl Plan {
 
         self.faults.sort_by_key(|fault| fault.at);
         Plan { has_disks: true, ..self }
+    }
+
+    /// Leaves every takeover to an operator. Hosts with busy disks lose the store for longer than
+    /// their lease, and some are then powered off and confirmed.
+    fn without_fence_agents(mut self) -> Plan {
+        for group in &mut self.groups {
+            group.fencing = if group.nodes.len() > 1 { Fencing::Manual } else { Fencing::None };
+        }
+
+        let r = &mut Random::new(self.seed.rotate_left(32));
+        let wait = self.timing.wait.as_millis() as u64;
+        for _ in 0..2 {
+            let n = r.below(self.nodes.len());
+            let at = 3000 + r.below(self.heal as usize - 14_000) as u64;
+            self.faults.push(Fault { at, lasts: 8000, what: FaultKind::BusyDisks(n) });
+            self.faults.push(Fault { at, lasts: wait + 3000, what: FaultKind::Away(n) });
+
+            if r.chance(50) {
+                let at = at + wait + 2000;
+                let node = self.nodes[n].clone();
+                let confirm = Request::Confirm { node, order: Order::default() };
+                let what = FaultKind::Ask((n + 1) % self.nodes.len(), confirm);
+                self.faults.push(Fault { at, lasts: 3000, what: FaultKind::Power(n) });
+                self.faults.push(Fault { at: at + r.below(1000) as u64 + 1, lasts: 0, what });
+            }
+        }
+
+        self.faults.sort_by_key(|fault| fault.at);
+        self
     }
 
     /// Mounts some disks manually, shortly before their groups need a node.
@@ -364,7 +400,8 @@ fn random_fault(
             | FaultMix::Failsafe
             | FaultMix::Shutdowns
             | FaultMix::Disks
-            | FaultMix::ManualMounts => true,
+            | FaultMix::ManualMounts
+            | FaultMix::UnfencedDisks => true,
             FaultMix::Awake => {
                 !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
             }

@@ -145,6 +145,7 @@ fn a_running_group_with_an_unkillable_process_moves_if_its_node_can_be_fenced() 
         (Fencing::Required, "h1 h2", 5, false),
         (Fencing::Required, "h1", 12, false),
         (Fencing::None, "h1 h2", 12, false),
+        (Fencing::Manual, "h1 h2", 12, false),
     ] {
         let mut world = World::new(nodes, &[Group { fencing, ..group("db", "h1 h2") }]);
         world.run(5000);
@@ -232,4 +233,32 @@ fn a_standby_that_comes_later_fences_the_node_too() {
         assert_eq!(world.runs_on("db"), Some("h2"));
         assert!(matches!(world.owner("db").1, Some(Why::Dead { fenced: Some(true), .. })));
     }
+}
+
+#[test]
+fn a_node_keeps_its_lease_and_its_group_if_no_agent_would_fence_it() {
+    let mut world = world(Fencing::Manual);
+    let term = world.view("h1").term.map(|(term, _)| term);
+    give_up(&mut world);
+    world.run(20_000);
+
+    assert_eq!(world.runs_on("db"), Some("h1"));
+    assert_eq!(world.view("h1").term.map(|(term, _)| term), term);
+}
+
+#[test]
+fn a_shutdown_that_leaves_a_disk_mounted_finishes_and_the_takeover_waits_for_an_operator() {
+    let mut world = world(Fencing::Manual);
+    world.send_event(
+        "h1",
+        Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave },
+    );
+    world.run(60_000);
+    assert_eq!((world.runs_on("db"), world.nodes[&name("h1")].left), (None, true));
+
+    world
+        .request("h2", Request::Confirm { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h2"));
 }

@@ -227,3 +227,56 @@ fn a_group_stuck_during_a_move_continues_elsewhere_after_fencing() {
     assert_ne!(world.runs_on("db"), Some("h2"));
     assert!(world.runs_on("db").is_some());
 }
+
+#[test]
+fn a_disk_without_agents_is_taken_over_only_after_a_confirmation() {
+    let db = Group { fencing: Fencing::Manual, ..group("db", "h1 h2") };
+    let mut world = World::new("h1 h2", &[db.clone(), group("web", "h1 h2")]);
+    world.run(5000);
+    world.kill("h1");
+    world.run(120_000);
+    assert_eq!((world.runs_on("db"), world.runs_on("web")), (None, Some("h2")));
+    assert_eq!(world.view("h2").unconfirmed_owner(&db), Some(&name("h1")));
+    assert!(world.view("h2").fences.is_empty());
+
+    // A stop and a start are no way around the confirmation.
+    for request in
+        [Request::Stop { group: name("db"), order: by_ana() }, Request::Start { group: name("db") }]
+    {
+        world.request("h2", request).expect("it is stored");
+        world.run(10_000);
+        assert_eq!(world.owner("db").0, Some("h1"));
+    }
+
+    world
+        .request("h2", Request::Confirm { node: name("h1"), order: by_ana() })
+        .expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h2"));
+    assert_eq!(world.view("h2").unconfirmed_owner(&db), None);
+}
+
+#[test]
+fn a_return_a_move_and_a_clean_shutdown_need_no_confirmation() {
+    let groups = [Group { fencing: Fencing::Manual, ..group("db", "h1 h2") }];
+    let mut world = World::new("h1 h2", &groups);
+    world.run(5000);
+    world.kill("h1");
+    world.run(20_000);
+    world.boot("h1", &groups);
+    world.run(10_000);
+    assert_eq!(world.runs_on("db"), Some("h1"));
+
+    world
+        .request("h1", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h2"));
+
+    world.send_event(
+        "h2",
+        Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave },
+    );
+    world.run(2000);
+    assert_eq!(world.runs_on("db"), Some("h1"));
+}
