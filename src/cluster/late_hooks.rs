@@ -12,7 +12,7 @@ use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
 use crate::plan::container::is_internal_hook;
 use crate::plan::mounts::proxy::{cleanup_label, unmount_target};
-use crate::plan::mounts::{directory_after_stop, disks_released_by, unmounted_by};
+use crate::plan::mounts::{cleanup_directory, disk_released_by, unmounted_by};
 use crate::runtime::command;
 use crate::runtime::hosts::groups::failed_hooks;
 use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
@@ -46,8 +46,8 @@ pub(super) async fn run(context: &RunnerContext, group: &Name) {
                     if has_gate { confine(context, directory.as_ref())? } else { Presence::NONE };
                 let (mut program, additions) =
                     hooks.late_program(&format!("{name}/hook"), worker, hook);
-                program.working_directory = directory_after_stop(hook, worker);
-                let unmounted = unmounted_by(hook, worker);
+                program.working_directory = cleanup_directory(worker);
+                let unmounted = Vec::from_iter(unmounted_by(hook));
                 let _closed = context.dispatcher.record().close_logs_below(&unmounted).await;
 
                 let timeout = deadline.since(clock::now());
@@ -70,8 +70,8 @@ pub(super) async fn run(context: &RunnerContext, group: &Name) {
 
             if let Err(why) = result {
                 let failure = format!("{}: {why}", cleanup_label(hook));
-                let disks = disks_released_by(hook, worker.unwrap_or(&Default::default()));
-                failed_hooks::record_failure(&context.run, &hooks.path, index, &failure, disks);
+                let disk = disk_released_by(hook);
+                failed_hooks::record_failure(&context.run, &hooks.path, index, &failure, disk);
 
                 let text = if unmount_target(hook).is_some() {
                     // The hooks of a disk could take the device away from under its file system.

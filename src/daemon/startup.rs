@@ -84,6 +84,7 @@ fn check_files_on_disk(applied: &Applied, running: &[Plan]) -> Result<(), Failur
         let options = Options { vars: vars.clone(), ..applied.options() };
         let reading = tree::read_without_keys(file, &options);
         if reading.plan.is_some() {
+            let reading = reading.beside(|| applied.mount_points_beside(file));
             let earlier = |id: &str| tree::running_users(running, id).unwrap_or_default();
             let diagnostics = reading.admit(trees::pointer_to(file, &given), earlier).diagnostics;
             let refusals = diagnostics.iter().filter(|it| it.severity == Severity::Error);

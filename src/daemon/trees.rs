@@ -66,6 +66,7 @@ pub(crate) fn admit<'t>(
     earlier: &dyn Fn(&Path, &str) -> Vec<WorkerPlan>,
 ) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     read_with(files, options, &|file, reading| {
+        let reading = reading.beside(|| tree::mount_points_in(given, options));
         reading.admit(pointer_to(file, given), |id| earlier(file, id))
     })
 }

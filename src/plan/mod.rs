@@ -178,8 +178,7 @@ pub struct WorkerPlan {
     /// The mount point, if the child is a file system. `command` is then a proxy for it, and the
     /// first `after_stop` hook unmounts it.
     pub mount: Option<PathBuf>,
-    /// Whether any child of the tree has `mount`. No command or script is then searched for
-    /// mounts.
+    /// Whether any child of the tree has `mount`.
     pub tree_has_mounts: bool,
     /// The container that the service runs in. `command` is then the wrapper that runs it; see
     /// [`container`].

@@ -68,6 +68,11 @@ pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Returns the tree files that start at boot for this user.
+pub(crate) fn installed() -> Vec<PathBuf> {
+    directory().map(|directory| entries(&directory)).unwrap_or_default()
+}
+
 /// Returns the file in the boot directory that starts the tree in `file`.
 pub(crate) fn entry_of_file(file: &Path) -> Option<PathBuf> {
     let target = input::resolved(&head::follow_pointer(file));

@@ -215,6 +215,11 @@ impl BareMounts {
     }
 }
 
+/// Returns whether services wait for the mount points in fstab.
+pub(crate) fn is_in_force() -> bool {
+    mounts::read().is_ok_and(|mounts| !is_stale_in_a_container(&mounts))
+}
+
 /// Returns whether this is a container in which nothing acts on fstab. Images often keep the fstab
 /// of the machine that they were made from.
 fn is_stale_in_a_container(mounts: &[Mount]) -> bool {

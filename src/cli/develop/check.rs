@@ -54,7 +54,7 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let mut plans = Vec::new();
     let mut results = Vec::new();
     for file in &files {
-        let checked = check(file, &options, args.strict, uses_defaults || args.init);
+        let checked = check(file, &files, &options, args.strict, uses_defaults || args.init);
         if !args.json {
             report::print(&checked.text);
         }
@@ -149,14 +149,24 @@ struct Checked {
     plan: Option<Plan>,
 }
 
-/// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program
-/// can run.
-fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Checked {
+/// Checks one of `all` the files. A file that is `for_daemon` may not have tasks, which only an
+/// embedding program can run.
+fn check(
+    file: &Path,
+    all: &[PathBuf],
+    options: &Options,
+    strict: bool,
+    for_daemon: bool,
+) -> Checked {
     let reading = if for_daemon {
         tree::read_without_keys(file, options)
     } else {
         tree::read_with_tasks(file, options, false).0
     };
+    let reading = reading.beside(|| {
+        let files = [all.to_vec(), settings::boot::installed()].concat();
+        tree::mount_points_in(&files, options)
+    });
     let tree::Reading { plan, diagnostics, .. } = reading.admit(file, |_| Vec::new());
     let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
 
@@ -165,9 +175,8 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
 
     let summary = summary(&diagnostics);
-    let of_services = plan.iter().flat_map(|plan| {
-        mount_notes(plan).into_iter().chain(unused_hook_note(plan)).chain(engine_note(plan))
-    });
+    let of_services =
+        plan.iter().flat_map(|plan| unused_hook_note(plan).into_iter().chain(engine_note(plan)));
     let note = of_services.reduce(|all, next| all + &next);
     match &plan {
         Some(plan) => {
@@ -237,37 +246,6 @@ fn engine_note(plan: &Plan) -> Option<String> {
          runs {}; set `engine` in `container` to choose\n",
         paths.join(", ")
     ))
-}
-
-/// Returns a note for each service that mounts a file system in a command, with the child to write
-/// instead.
-fn mount_notes(plan: &Plan) -> Vec<String> {
-    let lines = crate::util::fstab::mount_points();
-    let is_unfenced = plan.failover.as_ref().is_some_and(|failover| failover.agents.is_empty());
-    let fencing =
-        if is_unfenced { "a disk that moves between nodes also needs `fencing`\n" } else { "" };
-
-    let mut notes = Vec::new();
-    for worker in plan.workers.iter().filter(|worker| worker.supervisord.is_none()) {
-        let mut commands =
-            worker.setup_commands().map(|it| crate::plan::mounts::compat::Words::of(it, worker));
-        let Some(words) = commands.find(|it| it.may_reach_mount()) else {
-            continue;
-        };
-
-        let listed = words.paths().find(|path| lines.iter().any(|line| line.path == *path));
-        let point = listed.or_else(|| {
-            words.paths().filter(|path| !path.is_file() && !path.starts_with("/dev")).last()
-        });
-        let point = point.unwrap_or_else(|| "/MOUNT/POINT".into());
-        let note = format!(
-            "note: {} seems to mount a file system; declare it instead, before the services that use it:\n  \
-             [[child]]\n  id    = \"disk\"\n  mount = {point:?}\n{fencing}",
-            worker.path
-        );
-        notes.push(hide(&plan.secrets, &note));
-    }
-    notes
 }
 
 fn severity_name(severity: Severity) -> &'static str {

@@ -173,7 +173,9 @@ fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
 
 /// Loads the tree in `file` as a boot would that finds `entry` in the `trees` directory.
 fn load(file: &Path, entry: &Path, options: &Options) -> Result<Plan, Failure> {
-    let reading = tree::read_without_keys(file, options).admit(entry, |_| Vec::new());
+    let reading = tree::read_without_keys(file, options)
+        .beside(|| tree::mount_points_in(&boot::installed(), options))
+        .admit(entry, |_| Vec::new());
     let loaded = reading.into_result().map_err(|diagnostics| {
         for diagnostic in &diagnostics {
             print_stderr(diagnostic);

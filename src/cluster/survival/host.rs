@@ -1,10 +1,8 @@
 //! Checks whether this host has the programs, users and directories that the services of a group
 //! need.
 //!
-//! A path on the disk of a `mount` child is not checked. In a tree without such a child, neither is
-//! a path below a `noauto` mount point once a hook or a one-shot has had the chance to mount it.
-//! The file systems that only scheduled jobs use are reported separately, because the group can run
-//! without them.
+//! A path on the disk of a `mount` child is not checked. The file systems that only scheduled jobs
+//! use are reported separately, because the group can run without them.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -95,10 +93,6 @@ struct Needs<'a> {
     declared: Vec<PathBuf>,
     /// Whether the current service is a scheduled job.
     is_job: bool,
-    /// Whether a hook or a one-shot has run by now.
-    may_have_mounted: bool,
-    /// Whether the group has a command that could unmount a disk.
-    may_unmount: bool,
     /// The mount points that have been checked.
     mounts: HashSet<&'a Path>,
     lacks: Lacks,
@@ -152,19 +146,11 @@ impl<'a> Needs<'a> {
         }
 
         let point = mount.point.display();
-        let is_exclusive = self.declared.is_empty()
-            && self.may_have_mounted
-            && self.may_unmount
-            && self.host.noauto.contains(&mount.point);
         if is_hung(mount) {
             if !self.is_job {
                 self.lacks.hung = Some(point.to_string());
             }
             self.report_storage(format!("the file system of {point} does not respond"));
-        } else if is_exclusive && self.usage.has_mounted(directory) {
-            self.report_on_mount(Some(format!(
-                "{point} is `noauto`, but is mounted on this standby too"
-            )));
         }
     }
 
@@ -172,11 +158,7 @@ impl<'a> Needs<'a> {
     /// be mounted.
     fn is_visible(&mut self, path: &Path) -> bool {
         let Some(point) = self.host.bare.above(path) else { return true };
-        let is_mounted_later = match &self.declared[..] {
-            [] => point.is_noauto && self.may_have_mounted,
-            declared => declared.contains(&point.path),
-        };
-        if !is_mounted_later {
+        if !self.declared.contains(&point.path) {
             self.report_storage(format!("{} is not mounted", point.path.display()));
         }
         false
@@ -280,9 +262,7 @@ impl<'a> Needs<'a> {
 
         for hook in &worker.before_start {
             self.add_command(worker, hook);
-            self.may_have_mounted = true;
         }
-        self.may_have_mounted |= worker.is_step();
 
         self.add_directories(worker);
         self.report(self.usage.check_network(worker, self.host));
@@ -314,7 +294,6 @@ impl<'a> Needs<'a> {
 
         for hook in &worker.after_ready {
             self.add_command(worker, hook);
-            self.may_have_mounted = true;
         }
     }
 }
@@ -370,8 +349,6 @@ pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks
         created: Vec::new(),
         declared: declared_points(workers),
         is_job: false,
-        may_have_mounted: false,
-        may_unmount: workers.iter().any(|worker| worker.cleanup_commands().next().is_some()),
         mounts: HashSet::new(),
         lacks: Lacks::default(),
     };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +46,6 @@ pub(in crate::cluster) struct Usage {
 pub(super) struct Host {
     pub(super) bare: BareMounts,
     mounts: Vec<Mount>,
-    /// The mount points of the disks that fstab leaves to a program or an operator.
-    pub(super) noauto: Vec<PathBuf>,
     listeners: Listeners,
     network: String,
     /// The trees of this node, each with whether it is a failover group.
@@ -57,14 +55,9 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn read(trees: HashMap<String, bool>) -> Host {
         let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
-        let noauto = fstab::mount_points()
-            .into_iter()
-            .filter(|point| point.is_noauto && !point.is_shareable());
-
         Host {
             bare: BareMounts::read(),
             mounts: mounts::read().unwrap_or_default(),
-            noauto: noauto.map(|point| fstab::resolve(&point.path)).collect(),
             listeners: Listeners::now(),
             network: format!("{} {}", clock::boot().unwrap_or_default(), namespace.display()),
             trees,
@@ -160,16 +153,11 @@ impl Usage {
         usage
     }
 
-    /// Returns whether a directory is on a mount of its own on the active node.
-    pub(super) fn has_mounted(&self, directory: &Path) -> bool {
-        self.directories.contains_key(&directory.display().to_string())
-    }
-
     /// Returns a clause if a directory has a mount of its own on the active node, and is missing on
     /// this host.
     pub(super) fn check_data(&self, directory: &Path) -> Option<String> {
         let name = directory.display().to_string();
-        let is_missing = self.has_mounted(directory)
+        let is_missing = self.directories.contains_key(&name)
             && hang::stat(directory).is_err_and(|error| error.kind() == ErrorKind::NotFound);
 
         is_missing.then(|| {

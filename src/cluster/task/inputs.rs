@@ -13,7 +13,6 @@ use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
 use crate::plan::ChildPath;
-use crate::plan::mounts::uses_undeclared_disk;
 use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
@@ -56,7 +55,7 @@ impl Task {
                 .workers
                 .iter()
                 .any(|worker| worker.path == planned && hook < worker.after_stop.len());
-            !exists && !uses_undeclared_disk(&plan.workers)
+            !exists
         };
         let failure =
             failed_hooks::failure(&self.runners.context.run, group, is_obsolete).map(|why| {

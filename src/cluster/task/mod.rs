@@ -201,11 +201,11 @@ impl Task {
         self.reporter.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
     }
 
-    /// Starts the checks of the disks. Until their first result, any group with a cleanup may have
-    /// a disk here.
+    /// Starts the checks of the disks. Until their first result, any group with a `mount` child may
+    /// have a disk here.
     fn watch_disks(&mut self) -> UnboundedReceiver<disks::Reports> {
         for plan in self.dispatcher.plans() {
-            if plan.workers.iter().any(|worker| worker.cleanup_commands().next().is_some()) {
+            if plan.workers.iter().any(|worker| worker.mount.is_some()) {
                 self.cluster.report_disk(&Name::from(&*plan.tree.id), Some(DiskReport::default()));
             }
         }

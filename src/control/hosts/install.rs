@@ -102,6 +102,7 @@ impl Installation {
         let overlay = Arc::new(staged::Staged::new(&file, staged.clone(), listings.collect()));
         let options = overlay.options(applied.options(), Hashing::Strict);
         let reading = tree::read_without_keys(&file, &Options { vars, ..options })
+            .beside(|| applied.mount_points_beside(&file))
             .admit(&file, |_| Vec::new());
         let plan = reading.into_result().map(|(plan, _)| plan).map_err(|all| {
             let errors = all.iter().filter(|one| one.severity == Severity::Error);

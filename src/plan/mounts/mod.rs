@@ -1,6 +1,5 @@
 //! Finds the mounts that a service needs, and the disks that a tree mounts itself.
 
-pub(crate) mod compat;
 pub(crate) mod proxy;
 
 use std::cell::{LazyCell, OnceCell};
@@ -9,8 +8,6 @@ use std::path::{Path, PathBuf};
 use super::{Output, WorkerPlan};
 use crate::util::fstab::{self, BareMounts, MountPoint};
 use crate::util::input::hang;
-use crate::util::mounts;
-use compat::Words;
 
 const CAP_SYS_ADMIN: u8 = 21;
 /// Directories that every user may enter, and in which not even root can create a file.
@@ -48,11 +45,6 @@ impl WorkerPlan {
             .chain(&self.stop.command)
             .filter(|it| !super::container::is_internal_hook(it))
     }
-
-    /// Returns the commands with which a tree without a `mount` child can mount a disk.
-    pub(crate) fn setup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
-        self.before_start.iter().chain(self.is_step().then_some(&self.command))
-    }
 }
 
 /// Returns the first bare mount point above one of `paths`.
@@ -61,39 +53,29 @@ pub(crate) fn first_bare<'a>(mut paths: impl Iterator<Item = &'a Path>) -> Optio
     paths.find_map(|path| bare.above(path).cloned())
 }
 
-/// Looks for bare mount points on behalf of the services of one tree, in the order of its file.
+/// Looks for bare mount points on behalf of the services of one tree.
 pub(crate) struct MountCheck {
     bare: OnceCell<BareMounts>,
     declared: Vec<PathBuf>,
-    /// The commands so far that may mount a file system.
-    mounters: Vec<Words>,
 }
 
 impl MountCheck {
     pub(crate) fn new(workers: &[WorkerPlan]) -> MountCheck {
-        MountCheck {
-            bare: OnceCell::new(),
-            declared: declared_points(workers),
-            mounters: Vec::new(),
-        }
+        MountCheck { bare: OnceCell::new(), declared: declared_points(workers) }
     }
 
     /// Returns each key of a service that names a path below a bare mount point, with a message. A
-    /// mount point that a `mount` child, this service or an earlier one mounts is left out.
-    pub(crate) fn obstacles(&mut self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
+    /// mount point that a `mount` child mounts is left out.
+    pub(crate) fn obstacles(&self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
         let bare = self.bare.get_or_init(BareMounts::read);
         if bare.is_empty() || worker.supervisord.is_some() || worker.external.is_some() {
             return Vec::new();
         }
-        let commands = worker.setup_commands().map(|command| Words::of(command, worker));
-        self.mounters.extend(commands.filter(Words::may_reach_mount));
 
         let mut found = Vec::new();
         let mut check = |key: &'static str, path: &Path, effect: &str| {
             let Some(point) = bare.above(path) else { return };
-            let mounts_it =
-                |words: &Words| point.is_noauto || words.paths().any(|it| it == point.path);
-            if !self.declared.contains(&point.path) && !self.mounters.iter().any(mounts_it) {
+            if !self.declared.contains(&point.path) {
                 found.push((key, format!("{point}, so {effect}")));
             }
         };
@@ -159,67 +141,31 @@ pub(crate) fn mountable_line(point: &Path) -> Result<MountPoint, Unmountable> {
     if may_mount { Ok(line) } else { Err(Unmountable::NoRight) }
 }
 
-fn mounted() -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    // Most hooks unmount nothing, and never ask for the table.
-    std::iter::once_with(mounts::read).flatten().flatten().map(|mount| (mount.point, mount.source))
+/// Returns the mount point that an `after_stop` hook unmounts, if it is the unmount of a `mount`
+/// child.
+pub(crate) fn unmounted_by(hook: &[String]) -> Option<PathBuf> {
+    Some(fstab::resolve(&proxy::unmount_target(hook)?))
 }
 
-/// Returns the mount points that an `after_stop` hook is going to unmount.
-pub(crate) fn unmounted_by(hook: &[String], worker: &WorkerPlan) -> Vec<PathBuf> {
-    match proxy::unmount_target(hook) {
-        Some(point) => vec![fstab::resolve(&point)],
-        None => Words::of(hook, worker).unmounted(mounted()),
-    }
+/// Returns the line of fstab for a mount point, if only one host may mount it.
+fn exclusive_line(point: &Path) -> Option<MountPoint> {
+    fstab::line_of(point).filter(|line| !line.is_shareable())
 }
 
-/// Returns the lines of fstab that leave a disk for one host to a program or an operator.
-fn noauto_disks() -> impl Iterator<Item = MountPoint> {
-    fstab::mount_points().into_iter().filter(|line| line.is_noauto && !line.is_shareable())
-}
-
-/// Returns the mount points of the disks that a command unmounts, and that only one host may mount.
-pub(crate) fn disks_released_by(command: &[String], worker: &WorkerPlan) -> Vec<PathBuf> {
-    if let Some(point) = proxy::unmount_target(command) {
-        return match fstab::line_of(&point) {
-            Some(line) if !line.is_shareable() => vec![line.path],
-            _ => Vec::new(),
-        };
-    }
-
-    let mut disks = noauto_disks().map(MountPoint::resolved).peekable();
-    if worker.schedule.is_some() || disks.peek().is_none() {
-        return Vec::new();
-    }
-    Words::of(command, worker).unmounted(disks.map(|line| (line.path, line.source)))
+/// Like [`unmounted_by`], but only for a disk that only one host may mount.
+pub(crate) fn disk_released_by(hook: &[String]) -> Option<PathBuf> {
+    Some(exclusive_line(&proxy::unmount_target(hook)?)?.path)
 }
 
 /// Returns the disks that move with a failover group.
 #[cfg(feature = "full")]
 pub(crate) fn exclusive_disks(workers: &[WorkerPlan]) -> Vec<MountPoint> {
-    let mut disks = Vec::new();
-    for worker in workers {
-        let points =
-            worker.cleanup_commands().flat_map(|command| disks_released_by(command, worker));
-        disks.extend(points.filter_map(|point| fstab::line_of(&point)));
-    }
-    disks
+    workers.iter().filter_map(|worker| exclusive_line(worker.mount.as_deref()?)).collect()
 }
 
-/// Returns whether a tree without a `mount` child has a directory on a `noauto` disk that is
-/// mounted. Any hook of such a tree may have been meant to unmount it. No disk is accessed.
-#[cfg(feature = "full")]
-pub(crate) fn uses_undeclared_disk(workers: &[WorkerPlan]) -> bool {
-    let directories =
-        || workers.iter().filter(|it| !it.tree_has_mounts).flat_map(WorkerPlan::data_directories);
-    noauto_disks().any(|disk| {
-        directories().any(|it| it.starts_with(&disk.path))
-            && mounted().any(|(point, _)| point == disk.path)
-    })
-}
-
-/// Returns the working directory for a `before_start` hook or a one-shot, which may run before the
-/// mount.
-pub(crate) fn directory_before_mount(worker: &WorkerPlan) -> Option<PathBuf> {
+/// Returns the working directory for an `after_stop` hook. Unlike a start, it cannot wait for a
+/// mount, and it must not write below a bare mount point.
+pub(crate) fn cleanup_directory(worker: &WorkerPlan) -> Option<PathBuf> {
     let own = worker.working_directory.as_deref()?;
     let bare = first_bare(worker.awaited_directories().filter(|it| *it == own));
     if bare.is_some()
@@ -228,18 +174,4 @@ pub(crate) fn directory_before_mount(worker: &WorkerPlan) -> Option<PathBuf> {
         return Some(empty);
     }
     Some(own.to_owned())
-}
-
-/// Returns the working directory for an `after_stop` hook, which must not keep busy what it
-/// unmounts.
-pub(crate) fn directory_after_stop(command: &[String], worker: &WorkerPlan) -> Option<PathBuf> {
-    let own = worker.working_directory.as_deref()?;
-    // A script with a relative path could not be found from elsewhere.
-    let words = Words::read(command, worker, Path::new(""));
-    if !words.can_stay()
-        && words.unmounted(mounted()).iter().any(|point| fstab::resolve(own).starts_with(point))
-    {
-        return empty_directory().or_else(|| Some(own.to_owned()));
-    }
-    directory_before_mount(worker)
 }

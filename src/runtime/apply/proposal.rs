@@ -182,6 +182,7 @@ pub(super) fn rebind(
             // The new values may select a file that has not been read before.
             options = with(applied.options());
             (reading, keys) = tree::read_for_apply(&source.file, &options);
+            reading = reading.beside(|| applied.mount_points_beside(&source.file));
             reading = reading.admit(&source.file, |id| {
                 tree::running_users(running.iter().map(Arc::as_ref), id).unwrap_or_default()
             });
@@ -312,7 +313,7 @@ pub(super) fn read_proposals(
     let mut broken = Vec::new();
     let mut hints = Vec::new();
     for file in files {
-        match read_proposal(applied, file, vars, running, saved) {
+        match read_proposal(applied, file, files, vars, running, saved) {
             Ok(proposal) => proposals.push(proposal.with_old_keys(applied, running)),
             Err(Unreadable::Invalid { error, hint }) => {
                 broken.push(error);
@@ -375,11 +376,12 @@ fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
         .unwrap_or(file)
 }
 
-/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to
-/// this daemon begins with its saved variables.
+/// Reads one tree file of a `batch`, with the tree's earlier variables and the new `vars`. A tree
+/// that is new to this daemon begins with its saved variables.
 fn read_proposal(
     applied: &Applied,
     given: &Path,
+    batch: &[PathBuf],
     vars: &[(String, String)],
     running: &[Arc<Plan>],
     saved: &Saved,
@@ -417,6 +419,10 @@ fn read_proposal(
     let options = applied.options();
     let options = Options { vars: all, files: options.files.hashing(Hashing::Strict), ..options };
     let (reading, keys) = tree::read_for_apply(&shown, &options);
+    let reading = reading.beside(|| {
+        let replaced = of_tree.map_or(file, |source| &source.file);
+        [applied.mount_points_beside(replaced), tree::mount_points_in(batch, &options)].concat()
+    });
     let reading = reading.admit(given, |id| {
         tree::running_users(running.iter().map(Arc::as_ref), id)
             .unwrap_or_else(|| crate::runtime::changes::stored_users(saved, file, id))

@@ -51,7 +51,7 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
 /// Returns a notice for each service that a bare mount point would hinder.
 pub(super) async fn mount_notices(plan: Arc<Plan>) -> Vec<FactLine> {
     let find = move || {
-        let mut check = MountCheck::new(&plan.workers);
+        let check = MountCheck::new(&plan.workers);
         let mut notices = Vec::new();
         for worker in &plan.workers {
             for (_, message) in check.obstacles(worker) {

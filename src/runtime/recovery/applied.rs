@@ -474,6 +474,16 @@ impl Applied {
         }
     }
 
+    /// Returns the mount points that the applied trees mount, apart from the tree in `file`.
+    pub(crate) fn mount_points_beside(&self, file: &Path) -> Vec<PathBuf> {
+        let mut points = Vec::new();
+        for source in self.sources.iter().filter(|source| source.file != file) {
+            let options = Options { vars: source.vars.clone(), ..self.options_as_seen() };
+            points.extend(crate::tree::mount_points_in(&[&source.file], &options));
+        }
+        points
+    }
+
     /// Returns the unsaved override layer of a tree file, and the text on disk that it replaces.
     pub(in crate::runtime) fn unsaved_overrides(&self, file: &Path) -> Option<(&str, &str)> {
         Some((self.set.get(file)?, self.beneath.get(file).map_or("", String::as_str)))

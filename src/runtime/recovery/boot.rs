@@ -207,6 +207,7 @@ impl<'a> NextStart<'a> {
         vars.retain(|(name, _)| !obsolete.contains(name) || is_saved_now(name));
 
         let reading = tree::read_without_keys(file, &Options { vars, ..options.clone() });
+        let reading = reading.beside(|| tree::mount_points_in(&self.files, options));
         let loaded =
             reading.admit(installed, |id| stored_users(self.saved, file, id)).into_result();
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {

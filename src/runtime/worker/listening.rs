@@ -145,8 +145,7 @@ impl WorkerState {
             return None;
         }
         drop(progress);
-        // A hook, which runs at the first connection, may be what mounts the file system.
-        if self.child.plan.before_start.is_empty() && self.must_wait_for_mount(0) {
+        if self.must_wait_for_mount() {
             return None;
         }
 

@@ -1,5 +1,6 @@
 //! Refuses a valid tree that would expose the host or a service: a container without a network, a
-//! Unix socket without a mode, and root's tree that one of its services can change.
+//! Unix socket without a mode, root's tree that one of its services can change, and a tree that
+//! relies on a [disk that nothing mounts](super::undeclared_disks).
 //!
 //! These are not errors of the loader, because a stored revision must always load. The loader only
 //! collects the facts. A command that is about to put files from the disk into effect calls
@@ -8,12 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::undeclared_disks::{Reliance, UndeclaredDisk};
 use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::safe_path::{Opening, ServiceUser};
-use crate::tree::Reading;
 use crate::tree::syntax::decoded::DecodedTable;
+use crate::tree::syntax::head::follow_pointer;
+use crate::tree::{Options, Reading, read_without_keys};
 use crate::util::diagnostic::source::Span;
 use crate::util::diagnostic::{Diagnostic, Report, Severity};
+use crate::util::fstab;
 
 /// What a reading has collected for the decision whether its files may take effect.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +32,9 @@ pub struct Admission {
     /// Whether the tree is that of a container's init. An image often gives all its files to the
     /// service's user, including the script that starts woodward.
     pub(in crate::tree) is_init: bool,
+    pub(in crate::tree) undeclared_disks: Vec<UndeclaredDisk>,
+    /// The mount points of the tree's `mount` children, as they are written.
+    mount_points: Vec<PathBuf>,
 }
 
 impl Admission {
@@ -44,6 +51,15 @@ impl Admission {
             ..WorkerPlan::default()
         };
         self.users.extend(one_for_each_user(workers.iter()).map(note));
+    }
+
+    pub(in crate::tree) fn add_mount_points(&mut self, workers: &[WorkerPlan]) {
+        self.mount_points.extend(workers.iter().filter_map(|worker| worker.mount.clone()));
+    }
+
+    /// Judges only the disks of the services whose paths `select` accepts.
+    pub(crate) fn keep_disks_of(&mut self, select: impl Fn(&str) -> bool) {
+        self.undeclared_disks.retain(|disk| select(&disk.service));
     }
 
     /// Notes the keys that a service must set, because no default would be both safe and useful.
@@ -98,6 +114,15 @@ impl Admission {
         earlier: &[WorkerPlan],
     ) -> Vec<Diagnostic> {
         let mut refusals: Vec<Diagnostic> = self.missing_keys.values().cloned().collect();
+
+        // One child cures the errors of all services on a disk.
+        let mut points = BTreeSet::new();
+        for disk in &self.undeclared_disks {
+            if points.insert(&disk.point) {
+                refusals.push(disk.error.clone());
+            }
+        }
+
         if self.guards_files() {
             refusals.extend(self.refuse_changeable(plan, given, earlier));
         }
@@ -162,6 +187,17 @@ fn one_for_each_user<'w>(
 }
 
 impl Reading {
+    /// Accepts the waits for disks that other trees of the same daemon mount. `mounted` returns
+    /// their mount points, and is called only if there is such a wait.
+    pub(crate) fn beside(mut self, mounted: impl FnOnce() -> Vec<PathBuf>) -> Reading {
+        let disks = &mut self.admission.undeclared_disks;
+        if disks.iter().any(|disk| disk.reliance == Reliance::Waits) {
+            let mounted = mounted();
+            disks.retain(|disk| disk.reliance == Reliance::Moves || !mounted.contains(&disk.point));
+        }
+        self
+    }
+
     /// Turns the [refusals](Admission::refusals) of a valid tree into errors, and then drops its
     /// plan. `earlier` returns the services of the last revision of the tree with this ID. Never
     /// call this for a stored revision.
@@ -190,4 +226,14 @@ pub(crate) fn running_users<'p>(
 ) -> Option<Vec<WorkerPlan>> {
     let plan = running.into_iter().find(|plan| *plan.tree.id == *id)?;
     Some(one_for_each_user(plan.workers.iter()).cloned().collect())
+}
+
+/// Returns the mount points of the `mount` children in these tree files, without symbolic links.
+pub(crate) fn mount_points_in(files: &[impl AsRef<Path>], options: &Options) -> Vec<PathBuf> {
+    let mut points = Vec::new();
+    for file in files {
+        let reading = read_without_keys(&follow_pointer(file.as_ref()), options);
+        points.extend(reading.admission.mount_points.iter().map(|point| fstab::resolve(point)));
+    }
+    points
 }

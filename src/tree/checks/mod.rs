@@ -10,3 +10,4 @@ pub(super) mod paths;
 mod restart_with;
 pub(super) mod rules;
 pub(super) mod shorthand;
+pub(super) mod undeclared_disks;

@@ -30,7 +30,7 @@ impl MountKeys {
         }
     }
 
-    fn span(&self, service: usize, key: &'static str) -> Option<Span> {
+    pub(super) fn span(&self, service: usize, key: &'static str) -> Option<Span> {
         std::iter::once(key).chain(KEYS).find_map(|key| self.0.get(&(service, key)).copied())
     }
 
@@ -42,7 +42,7 @@ impl MountKeys {
         workers: &[WorkerPlan],
         failover: Option<&Failover>,
     ) {
-        let mut check = MountCheck::new(workers);
+        let check = MountCheck::new(workers);
         let mut declared = HashMap::new();
 
         for (at, worker) in workers.iter().enumerate() {
@@ -50,7 +50,7 @@ impl MountKeys {
                 if let Some(span) = self.span(at, key) {
                     report
                         .host_problem(span, message)
-                        .hint("mount it, or remove that line if it is unused");
+                        .hint("mount it, add a child with `mount` for it, or remove that line if it is unused");
                 }
             }
 

@@ -217,7 +217,17 @@ fn admit(rendered: &Rendered, file: &Path, old: &UnitTexts) -> Result<(), Failur
     };
     let earlier: Vec<WorkerPlan> = old.iter().filter_map(service_of).collect();
 
-    let refusals = rendered.admission.refusals(&rendered.plan, file, &earlier);
+    // Native units leave their mounts to systemd.
+    let is_supervised = |path: &str| {
+        let mut choices = rendered.rendering.choices.iter();
+        choices.any(|it| {
+            it.mode == crate::units::Mode::Supervised && Path::new(path).starts_with(&it.path)
+        })
+    };
+    let mut admission = rendered.admission.clone();
+    admission.keep_disks_of(is_supervised);
+
+    let refusals = admission.refusals(&rendered.plan, file, &earlier);
     if refusals.is_empty() {
         return Ok(());
     }

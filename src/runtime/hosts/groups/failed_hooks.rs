@@ -52,15 +52,21 @@ fn store(file: &Path, contents: Option<Vec<u8>>) {
     }
 }
 
-/// Records why the hook with this index has failed, and the mount points of the `disks` that it
+/// Records why the hook with this index has failed, and the mount point of the `disk` that it
 /// unmounts.
-pub(crate) fn record_failure(run: &Path, path: &str, hook: usize, why: &str, disks: Vec<PathBuf>) {
+pub(crate) fn record_failure(
+    run: &Path,
+    path: &str,
+    hook: usize,
+    why: &str,
+    disk: Option<PathBuf>,
+) {
     let failure = format!("{path}: {why}");
     store(&hook_file(run, path, hook), Some(format!("{failure}\0{}", boot()).into_bytes()));
 
-    for point in disks {
+    if let Some(point) = disk {
         let name = format!("{:016x}.{DISK_EXTENSION}", fnv1a(point.to_string_lossy().bytes()));
-        let record = MountedDisk { point, failure: failure.clone(), boot: boot() };
+        let record = MountedDisk { point, failure, boot: boot() };
         store(&file(run, path).with_file_name(name), serde_json::to_vec(&record).ok());
     }
 }
@@ -138,8 +144,8 @@ mod tests {
     fn the_first_failure_is_reported_and_ends_with_its_hook_unless_its_disk_is_mounted() {
         let directory = tempfile::tempdir().unwrap();
         let run = directory.path();
-        record_failure(run, "g/a", 0, "exit 32", vec!["/no/disk".into()]);
-        record_failure(run, "g/a", 1, "exit 1", Vec::new());
+        record_failure(run, "g/a", 0, "exit 32", Some("/no/disk".into()));
+        record_failure(run, "g/a", 1, "exit 1", None);
 
         assert_eq!(failure(run, "g", |_, _| false).as_deref(), Some("g/a: exit 32"));
         assert_eq!(
@@ -148,7 +154,7 @@ mod tests {
         );
         assert_eq!(failure(run, "g", |_, _| true), None);
 
-        record_failure(run, "g/a", 0, "exit 32", vec!["/proc".into()]);
+        record_failure(run, "g/a", 0, "exit 32", Some("/proc".into()));
         record_success(run, "g/a", 0);
         assert_eq!(failure(run, "g", |_, _| true).as_deref(), Some("g/a: exit 32"));
         forget(run, "g");

@@ -14,7 +14,7 @@ use crate::os::channels::notify::Notice;
 use crate::os::own_process::locale;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{ENGINE_LOST, OUT_OF_MEMORY, PULLING, WAITING};
-use crate::plan::mounts::{directory_after_stop, directory_before_mount};
+use crate::plan::mounts::cleanup_directory;
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
@@ -97,9 +97,6 @@ impl WorkerState {
         };
 
         let mut program = self.up_to_date(self.child.program(self.first));
-        if plan.is_step() {
-            Arc::make_mut(&mut program).working_directory = directory_before_mount(plan);
-        }
         if plan.supervisord.is_some() {
             let program = Arc::make_mut(&mut program);
             program.identity.ignored_signals = self.context.supervisord.ignored_signals();
@@ -361,11 +358,8 @@ impl WorkerState {
         if let Some(variables) = self.with_inherited(&program.environment) {
             Arc::make_mut(&mut program).environment = Arc::new(variables);
         }
-        let directory = &mut Arc::make_mut(&mut program).working_directory;
-        match self.step() {
-            Step::BeforeStartHook(_) => *directory = directory_before_mount(&self.child.plan),
-            Step::AfterStopHook(_) => *directory = directory_after_stop(command, &self.plan()),
-            _ => {}
+        if matches!(self.step(), Step::AfterStopHook(_)) {
+            Arc::make_mut(&mut program).working_directory = cleanup_directory(&self.plan());
         }
 
         Launch {

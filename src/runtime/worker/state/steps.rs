@@ -10,7 +10,7 @@ use woodward_engine::{Exit, Reason};
 use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState};
 use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
 use crate::plan::container::{self, TIDYING, is_internal_hook};
-use crate::plan::mounts::disks_released_by;
+use crate::plan::mounts::disk_released_by;
 use crate::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
 use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
@@ -91,7 +91,7 @@ impl WorkerState {
         }
 
         if n == 0 && matches!(helper, Helper::Idle) {
-            if self.must_wait_for_mount(0) {
+            if self.must_wait_for_mount() {
                 return None;
             }
             if let Err(error) = self.await_previous_run()? {
@@ -114,7 +114,7 @@ impl WorkerState {
 
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, _) if n > 0 && self.must_wait_for_mount(n) => {
+            (Helper::Idle, _) if n > 0 && self.must_wait_for_mount() => {
                 Some(Step::BeforeStartHook(0))
             }
             (Helper::Idle, None) if !self.has_start_capacity() => None,
@@ -131,13 +131,6 @@ impl WorkerState {
             }
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
-                Err(why)
-                    if self.is_mount_to_blame()
-                        && self.must_wait_for_mount(self.child.plan.before_start.len()) =>
-                {
-                    self.report(WorkerEvent::Note("hook_failed", why.text));
-                    Some(Step::BeforeStartHook(0))
-                }
                 Err(why) => Some(self.end_with(Outcome::Failed(why.into()))),
             },
         }
@@ -648,8 +641,8 @@ impl WorkerState {
         drop(progress);
 
         if counts && let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
-            let disks = disks_released_by(command, &self.plan());
-            failed_hooks::record_failure(run, &self.child.path, hook, &why, disks);
+            let disk = disk_released_by(command);
+            failed_hooks::record_failure(run, &self.child.path, hook, &why, disk);
         }
         self.report(match unmount_target(command) {
             Some(_) => WorkerEvent::UnmountFailed(why),

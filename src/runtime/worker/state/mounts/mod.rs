@@ -1,7 +1,6 @@
 //! Holds a start back while a directory of the service is below a bare mount point, and closes the
-//! log files on a disk that an `after_stop` hook unmounts.
+//! log files on a disk that a `mount` child unmounts.
 
-mod compat;
 pub(super) mod proxy;
 
 use std::collections::BTreeSet;
@@ -15,7 +14,6 @@ use super::{Goal, Outcome, WorkerState};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
-use crate::plan::mounts::proxy::unmount_target;
 use crate::plan::mounts::{first_bare, unmounted_by};
 use crate::runtime::status::compact_view::CompactRow;
 use crate::runtime::worker::WorkerEvent;
@@ -87,7 +85,7 @@ impl Disks {
     /// unmount. It need not have a file open there, and its next write would go below the bare
     /// mount point.
     pub(super) fn in_the_way_of(&self, hook: &[String]) -> Option<Arc<str>> {
-        let point = fstab::resolve(&unmount_target(hook)?);
+        let point = unmounted_by(hook)?;
         // No service is in the way if nothing is mounted there.
         mounts::at(&mounts::read().ok()?, &point)?;
 
@@ -143,59 +141,41 @@ impl WorkerState {
         }
     }
 
-    /// Returns the bare mount point that the `before_start` hook with index `next` has to wait for.
-    /// The index after the last hook stands for the main process.
-    fn missing_mount(&self, next: usize) -> Option<MountPoint> {
+    /// Returns the bare mount point that the hooks and the main process have to wait for.
+    fn missing_mount(&self) -> Option<MountPoint> {
         let plan = &self.child.plan;
         if plan.external().is_some() || plan.task {
             return None;
         }
-        if let Some(point) = first_bare(plan.missing_environment_files()) {
-            return Some(point);
-        }
-
-        let point = first_bare(plan.awaited_directories())?;
-        if self.may_run_before_mount(next, &point) { None } else { Some(point) }
+        first_bare(plan.missing_environment_files().chain(plan.awaited_directories()))
     }
 
-    /// Returns whether the hook with index `next`, or else the main process, has to wait for a
-    /// mount. The worker is woken when that is there.
-    pub(in crate::runtime::worker) fn must_wait_for_mount(
-        self: &Arc<WorkerState>,
-        next: usize,
-    ) -> bool {
+    /// Returns whether the next hook, or else the main process, has to wait for a mount. The worker
+    /// is woken when that is there.
+    pub(in crate::runtime::worker) fn must_wait_for_mount(self: &Arc<WorkerState>) -> bool {
         if self.awaited_mount().is_some() {
             return true;
         }
-        let Some(point) = self.missing_mount(next) else { return false };
+        let Some(point) = self.missing_mount() else { return false };
 
         let worker = Arc::downgrade(self);
         let awaited = point.clone();
-        let retry_at = self.next_mount_attempt(&point);
         let poller = spawn(async move {
             loop {
                 tokio::time::sleep(PULL_NOTICE_INTERVAL).await;
                 let Some(worker) = worker.upgrade() else { return };
 
-                let plan = &worker.child.plan;
-                let bare =
-                    first_bare(plan.missing_environment_files().chain(plan.awaited_directories()));
-                let has_changed = bare.as_ref() != Some(&awaited);
-                worker.report(if has_changed {
-                    WorkerEvent::StartDelayed
-                } else {
-                    WorkerEvent::AwaitsMount
-                });
-
-                if has_changed || retry_at.is_some_and(|at| at <= clock::now()) {
-                    worker.update(|progress| {
-                        progress.rare().mount_wait = None;
-                        if has_changed {
-                            progress.rare().not_ready = None;
-                        }
-                    });
-                    return worker.report(WorkerEvent::ProbeFailed);
+                if worker.missing_mount().as_ref() == Some(&awaited) {
+                    worker.report(WorkerEvent::AwaitsMount);
+                    continue;
                 }
+
+                worker.report(WorkerEvent::StartDelayed);
+                worker.update(|progress| {
+                    progress.rare().mount_wait = None;
+                    progress.rare().not_ready = None;
+                });
+                return worker.report(WorkerEvent::ProbeFailed);
             }
         });
 
@@ -207,7 +187,7 @@ impl WorkerState {
         true
     }
 
-    /// Closes the log files on the disks that the `after_stop` hook with this index unmounts.
+    /// Closes the log files on the disk that the `after_stop` hook with this index unmounts.
     /// Returns `false` if the hook has to wait for that. The worker is then woken later.
     pub(super) fn close_logs_for(self: &Arc<WorkerState>, hook: usize, command: &[String]) -> bool {
         if let Some(closure) = self.lock().rare.as_ref().and_then(|rare| rare.log_closures.last())
@@ -215,10 +195,8 @@ impl WorkerState {
         {
             return closure.is_complete;
         }
-        let points = unmounted_by(command, &self.plan());
-        if points.is_empty() {
-            return true;
-        }
+        let Some(point) = unmounted_by(command) else { return true };
+        let points = vec![point];
 
         let worker = Arc::downgrade(self);
         let record = self.context.record.clone();
