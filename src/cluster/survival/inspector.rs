@@ -27,7 +27,8 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
 
 const HOST_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval while a mount is missing. An operator may mount it and move the group at once.
+/// The interval while a mount or a data directory is missing. An operator may provide it and move
+/// the group at once.
 const MOUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two checks while the cluster state keeps changing.
 const MIN_HOST_INTERVAL: Duration = Duration::from_millis(200);
@@ -252,6 +253,7 @@ fn check_groups(
         }));
 
         let starts_empty = lacks.is_empty() && data.is_some();
+        let storage = storage.or_else(|| data.clone());
         lacks.extend(data);
 
         // A scheduled job can wait or fail without taking the services away.

@@ -23,8 +23,8 @@ pub(in crate::cluster) struct GroupCheck {
     pub unmounted: Option<String>,
     /// A mount point that does not respond, while a service of the group is failing on this node.
     pub hung: Option<String>,
-    /// The part of `lacks` that rules out a planned move: a file system that is not mounted, or
-    /// that hangs.
+    /// The part of `lacks` that rules out a planned move: a file system that is not mounted or
+    /// that hangs, or a data directory that is missing.
     pub storage: Option<String>,
     /// What only scheduled jobs lack. It has no effect on where the group runs.
     pub jobs: Option<String>,

@@ -148,7 +148,7 @@ impl View {
             .node_of(group)
             .is_some_and(|owner| placement.presence(owner) == Presence::Alive)
         {
-            reasons.extend(self.register.missing_mount(group, node).map(str::to_owned));
+            reasons.extend(self.register.missing_storage(group, node).map(str::to_owned));
             reasons.extend(placement.disk_held_by_standby(rules));
         } else {
             reasons.extend(placement.disk_obstacle(rules, node));

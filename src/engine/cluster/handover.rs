@@ -87,7 +87,7 @@ impl Cluster {
         })
     }
 
-    /// Returns another node that could take the group, and is not known to lack a mount.
+    /// Returns another node that could take the group, and is not known to lack a mount or the data.
     pub(super) fn alternative_node(&self, i: usize, placement: &Placement) -> Option<Name> {
         let wanted = PlacementOptions {
             except: Some(&self.config.me),

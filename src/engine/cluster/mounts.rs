@@ -14,9 +14,15 @@ use std::time::Duration;
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 impl Register {
-    /// Returns a clause if a group would only wait for a mount on `node`.
-    pub(super) fn missing_mount(&self, group: &str, node: &Name) -> Option<&str> {
-        Published::of(self, node).storage(group)
+    /// Returns a clause if a group would wait for a mount on `node`, or would start there without
+    /// its data.
+    pub(super) fn missing_storage(&self, group: &str, node: &Name) -> Option<&str> {
+        let published = Published::of(self, node);
+        match published.storage(group) {
+            // A node of 0.10 reports missing data only in this way.
+            None if published.starts_empty(group) => published.lacks(group),
+            clause => clause,
+        }
     }
 }
 

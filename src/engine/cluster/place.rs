@@ -106,7 +106,7 @@ pub(super) struct PlacementOptions<'a> {
     pub except: Option<&'a Name>,
     /// Wait for a better-ranked node that is not alive yet, because it may still join.
     pub patient: bool,
-    /// Pass over the nodes that lack a mount, because the group can stay where it is.
+    /// Pass over the nodes that lack a mount or the data, because the group can stay where it is.
     pub is_planned: bool,
 }
 
@@ -227,7 +227,7 @@ impl<'a> Placement<'a> {
     pub fn refusal(&self, group: &Group, node: &Name) -> Option<String> {
         let obstacle = self.obstacle(group, node).map(|obstacle| obstacle.to_string());
         obstacle
-            .or_else(|| self.register.missing_mount(&group.name, node).map(str::to_owned))
+            .or_else(|| self.register.missing_storage(&group.name, node).map(str::to_owned))
             .or_else(|| self.disk_held_by_standby(group))
     }
 
@@ -250,7 +250,7 @@ impl<'a> Placement<'a> {
         let mut reasons = Vec::new();
 
         for (index, node) in group.nodes.iter().enumerate() {
-            if wanted.is_planned && self.register.missing_mount(&group.name, node).is_some() {
+            if wanted.is_planned && self.register.missing_storage(&group.name, node).is_some() {
                 continue;
             }
 

@@ -51,3 +51,30 @@ fn nothing_stops_for_a_move_or_a_drain_to_a_node_without_the_mount() {
     publish(&mut world, "h2", &[("lacks", "")]);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }
+
+#[test]
+fn a_move_and_a_drain_avoid_a_node_without_the_data_but_a_takeover_does_not() {
+    const NO_DATA: &str = "the directory /srv/db is missing";
+
+    // The second form is that of 0.10.
+    for check in [("storage", NO_DATA), ("empty", "")] {
+        let mut world = World::new("h1 h2 h3", &[group("db", "h1 h2 h3")]);
+        world.run(5000);
+        publish(&mut world, "h2", &[("lacks", NO_DATA), check]);
+
+        let to_h2 = Request::Move { group: name("db"), to: Some(name("h2")), order: by_ana() };
+        assert_eq!(world.request("h1", to_h2), Err(format!("h2 cannot run db: {NO_DATA}")));
+
+        // Nothing is known about h3, which refuses nothing.
+        for node in ["h1", "h3"] {
+            let drain = Request::Drain { node: name(node), order: by_ana() };
+            world.request("h1", drain).expect("it is stored");
+            world.run(20_000);
+            assert_eq!(world.runs_on("db"), Some("h3"));
+        }
+
+        world.kill("h3");
+        world.run(10_000);
+        assert_eq!(world.runs_on("db"), Some("h2"));
+    }
+}
