@@ -24,6 +24,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
+use crate::control::places::Host;
+use crate::settings;
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::CollectMap;
@@ -34,6 +36,7 @@ use crate::util::task::spawn;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of bytes that are forwarded at once.
 const BUFFER_SIZE: usize = 64 << 10;
+const STATE_HINT: &str = "name a file in a directory that this user can write with --state FILE";
 
 /// Run a TCP proxy that refuses outdated fencing tokens
 ///
@@ -51,18 +54,38 @@ pub struct Args {
     /// Accept only this group [default: track each group separately]
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Save the newest tokens in this file, so they survive a restart
+    /// Save the newest tokens in this file [default: named after --listen, in the state directory]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 }
 
 /// Runs `guard proxy` until the process is killed.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
-    let newest = TokenStore::open(args.group, args.state)?;
+    let file = match args.state {
+        Some(file) => file,
+        None => default_state_file(&args.listen)?,
+    };
+    let newest = TokenStore::open(args.group, file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
         runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot start the proxy: {e}")))?;
     runtime.block_on(serve(&args.listen, args.to, newest))
+}
+
+/// Returns the file for the tokens of the proxy at `listen`, and creates its directory.
+fn default_state_file(listen: &str) -> Result<PathBuf, Failure> {
+    let cannot = |why: String| {
+        Failure::new(Code::Failed, format!("cannot save the fencing tokens: {why}"))
+            .hint(STATE_HINT)
+    };
+    let settings = settings::load(&[]).map_err(|error| cannot(error.to_string()))?.settings;
+    let Some(directory) = Host::here(&settings).state else {
+        return Err(cannot("this user has no state directory".to_owned()));
+    };
+
+    atomic_file::create_directory(&directory, 0o755)
+        .map_err(|error| cannot(format!("{}: {error}", directory.display())))?;
+    Ok(directory.join(format!("guard-proxy-{}.tokens", listen.replace('/', "_"))))
 }
 
 async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode, Failure> {
@@ -70,11 +93,6 @@ async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode,
     let listener = TcpListener::bind(listen).await.map_err(cannot)?;
     if let Ok(at) = listener.local_addr() {
         print_stderr(format_args!("listening at {at}, for {to}"));
-    }
-    if newest.file.is_none() {
-        print_stderr(
-            "--state is not set: after a restart, the proxy accepts outdated fencing tokens until it sees a newer one",
-        );
     }
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
@@ -294,30 +312,31 @@ fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
 struct TokenStore {
     only_group: Option<String>,
     groups: BTreeMap<String, watch::Sender<u64>>,
-    file: Option<PathBuf>,
+    file: PathBuf,
     /// A lock that keeps a second proxy from using the same file, because each would trust only
     /// its own tokens.
-    _lock: Option<Flock<File>>,
+    _lock: Flock<File>,
 }
 
 impl TokenStore {
-    fn open(only_group: Option<String>, file: Option<PathBuf>) -> Result<TokenStore, Failure> {
-        let mut newest = TokenStore { only_group, groups: BTreeMap::new(), file, _lock: None };
-        let Some(file) = &newest.file else { return Ok(newest) };
+    /// Reads the tokens, and fails unless a newer one could be saved.
+    fn open(only_group: Option<String>, file: PathBuf) -> Result<TokenStore, Failure> {
         let cannot = |why: String| {
             Failure::new(Code::Failed, format!("cannot use {}: {why}", file.display()))
         };
-        let name = with_suffix(file, ".lock");
+        let name = with_suffix(&file, ".lock");
         let lock = File::options().create(true).truncate(false).write(true).open(&name);
-        let lock = lock.map_err(|e| cannot(e.to_string()))?;
+        let lock = lock.map_err(|e| cannot(e.to_string()).hint(STATE_HINT))?;
         let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock).map_err(|_| {
             cannot("another proxy uses it".into()).hint("give each proxy its own state file")
         })?;
-        let text = match fs::read_to_string(file) {
+
+        let text = match fs::read_to_string(&file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
             Err(e) => return Err(cannot(e.to_string())),
         };
+        let mut groups = BTreeMap::new();
         for (n, line) in text.lines().enumerate() {
             let read =
                 line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
@@ -326,10 +345,11 @@ impl TokenStore {
                     "write the newest fencing token into the file; if you delete the file, the proxy will accept outdated tokens",
                 )
             })?;
-            newest.groups.insert(group.to_owned(), watch::channel(epoch).0);
+            groups.insert(group.to_owned(), watch::channel(epoch).0);
         }
-        newest._lock = Some(lock);
-        Ok(newest)
+
+        write_tokens(&file, &text).map_err(|e| cannot(e.to_string()).hint(STATE_HINT))?;
+        Ok(TokenStore { only_group, groups, file, _lock: lock })
     }
 
     /// Admits a token unless it is outdated. A newer token is saved before it takes effect, and
@@ -360,7 +380,6 @@ impl TokenStore {
     }
 
     fn save(&self, group: &str, epoch: u64) -> io::Result<()> {
-        let Some(file) = &self.file else { return Ok(()) };
         let mut all: BTreeMap<&str, u64> = self
             .groups
             .iter()
@@ -368,14 +387,13 @@ impl TokenStore {
             .collect_map();
         all.insert(group, epoch);
         let text: String = all.iter().map(|(group, epoch)| format!("{group} {epoch}\n")).collect();
-        atomic_file::replace_via(
-            &with_suffix(file, ".new"),
-            file,
-            text.as_bytes(),
-            atomic_file::ORDINARY,
-        )
-        .map(drop)
+        write_tokens(&self.file, &text)
     }
+}
+
+fn write_tokens(file: &Path, text: &str) -> io::Result<()> {
+    let temporary = with_suffix(file, ".new");
+    atomic_file::replace_via(&temporary, file, text.as_bytes(), atomic_file::ORDINARY).map(drop)
 }
 
 fn with_suffix(file: &Path, end: &str) -> PathBuf {
@@ -392,7 +410,7 @@ mod tests {
     fn a_token_is_saved_before_it_takes_effect() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("newest");
-        let open = || TokenStore::open(None, Some(file.clone()));
+        let open = || TokenStore::open(None, file.clone());
         let mut newest = open().expect("it can be used");
         newest.admit("a", 7).expect("the first");
         newest.admit("b", 3).expect("of another group");
@@ -415,7 +433,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("newest");
         fs::write(&file, "a 7\nb\n").expect("it can be written");
-        let failure = TokenStore::open(None, Some(file)).expect_err("line 2 is broken");
+        let failure = TokenStore::open(None, file).expect_err("line 2 is broken");
         assert!(failure.message.contains("line 2"), "{}", failure.message);
     }
 }
