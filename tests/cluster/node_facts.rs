@@ -101,13 +101,9 @@ fn set_says_that_a_limit_stays_on_its_node() {
     let etcd = Etcd::with_members(1);
     let bed = node(&etcd, "n0", GROUP);
 
-    for flags in [&[][..], &["--save", "--dry-run"], &["--save"], &["--save", "--json"]] {
-        let out = bed.client(&[&["set", "a", "tasks_max=77"], flags].concat());
-        let text = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
-        assert!(out.status.success(), "{text}");
-        assert!(text.contains("this node only") && text.contains("apply FILE -H"), "{text}");
-        assert!(!text.contains("with --save"), "{text}");
-    }
+    let text = bed.client_ok(&["set", "a", "tasks_max=77"]);
+    assert!(text.contains("this node only") && text.contains("apply FILE -H"), "{text}");
+    assert!(!text.contains("with --save"), "{text}");
 }
 
 #[test]

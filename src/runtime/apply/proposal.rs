@@ -284,6 +284,12 @@ pub(super) fn override_proposal(
     };
     let plan = reading.plan.ok_or_else(|| wrong(error()))?;
 
+    if set.save && (plan.failover.is_some() || plan.pacemaker.is_some()) {
+        let current = applied.override_layer(&source.file);
+        let saved = applied.unsaved_overrides(&source.file).map_or(&*current, |(_, saved)| saved);
+        set::check_save_in_group(saved, &layer, set).map_err(wrong)?;
+    }
+
     let old = running.iter().find(|old| old.tree.id == plan.tree.id);
     if old.is_some_and(|old| !set::reaches(old, &plan, &set.path)) {
         return Err(wrong(

@@ -112,6 +112,30 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     Ok(root.to_string())
 }
 
+/// Fails unless saving `layer` in a failover group would only remove limits from the `saved` layer.
+/// A saved limit is on one node, and would stay behind when the group moves.
+pub(in crate::runtime) fn check_save_in_group(
+    saved: &str,
+    layer: &str,
+    set: &Set,
+) -> Result<(), String> {
+    if set.values.iter().any(|(_, value)| !value.is_empty()) {
+        return Err(
+            "it is in a failover group, and a saved limit would stay behind when the group moves; nothing was changed\n\
+             hint: write the limit in the tree file and run `woodward apply FILE -H NODES`, or leave out --save to change it on this node only"
+                .to_owned(),
+        );
+    }
+    if put(saved, set)? != layer {
+        return Err(
+            "--save would also save the other limits that `woodward set` has changed in this failover group; nothing was changed\n\
+             hint: reset them first with `woodward set PATH KEY=`"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
 /// Removes the children that have no keys left besides their ID.
 fn prune(table: &mut Table) {
     if let Some(Value::Array(children)) = table.get_mut("child") {
