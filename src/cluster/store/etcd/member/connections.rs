@@ -17,7 +17,7 @@ use hyper::body::Bytes;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Member, Pool, RETRY_DELAY};
+use super::{ACCEPT, Member, Pool, RETRY_DELAY};
 use crate::cluster::store::etcd::fault::{MemberFault, invalid_response};
 use crate::cluster::store::etcd::gateway::{RANGE, RangeResponse, STATUS};
 use crate::net::http::{self, Connection};
@@ -66,8 +66,8 @@ impl Member {
         // The cluster ID is checked before anything is written, because another etcd may now be at
         // this address.
         let token = self.state.locked().token.clone().filter(|token| !token.is_empty());
-        let headers: Vec<_> =
-            token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
+        let mut headers = vec![ACCEPT];
+        headers.extend(token.as_deref().map(|token| ("authorization", token)));
         let request = async {
             for (path, body) in
                 [(STATUS, Bytes::from("{}")), (RANGE, self.common.identify_request.clone())]

@@ -27,6 +27,10 @@ use crate::util::sync::Locked;
 
 /// The delay before a refused login or a name lookup is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// etcd recognizes a request from its JSON gateway by this header. Without it, an etcd that asks
+/// for client certificates takes the name in the gateway's own certificate for the user, and denies
+/// permission instead of asking for a login.
+const ACCEPT: (&str, &str) = ("accept", "application/json");
 /// The timeout for a login. With default settings a login costs etcd about 0.1 s of work, and a
 /// busy etcd takes seconds.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -359,7 +363,7 @@ impl Member {
         let until = times.response;
         // Without this header, a watch on a member that is cut off from the others would stay
         // silent forever.
-        let mut headers = vec![("grpc-metadata-hasleader", "true")];
+        let mut headers = vec![ACCEPT, ("grpc-metadata-hasleader", "true")];
         headers.extend(token.map(|token| ("authorization", token)));
 
         loop {
@@ -409,7 +413,7 @@ impl Member {
             let token = self.token(until).await?;
             let mut connection = self.connect_verified(Pool::General, until).await?;
 
-            let mut headers = vec![("grpc-metadata-hasleader", "true")];
+            let mut headers = vec![ACCEPT, ("grpc-metadata-hasleader", "true")];
             headers.extend(token.as_deref().map(|token| ("authorization", token)));
             let response =
                 match timeout_at(until, connection.post(&self.place, path, &headers, body.clone()))
