@@ -192,7 +192,9 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
         Fact::Broken { group, .. } | Fact::NotMoved { group, .. } => {
             (group, EventData::Plain(EventKind::named(kind)))
         }
-        Fact::FailbackWaits { group, to, .. } => (group, EventData::FailbackWaits { to: Some(to) }),
+        Fact::FailbackWaits { group, to, left, .. } => {
+            (group, EventData::FailbackWaits { to: Some(to), left: *left })
+        }
     };
 
     vec![line(path, typed, &text)]

@@ -132,6 +132,9 @@ pub enum Fact {
         to: Name,
         /// The condition that is not met yet.
         why: String,
+        /// Milliseconds until `steady`, `quiet` and `flap` have all passed, if the failback waits
+        /// for one of them.
+        left: Option<u64>,
     },
     /// A pause has begun: nothing is moved automatically, and services keep running without the
     /// store.

@@ -78,7 +78,8 @@ impl Cluster {
                 if self.local_groups[i].failback.reported_wait.as_ref() != Some(&why) {
                     self.local_groups[i].failback.reported_wait = Some(why.clone());
                     let group = self.config.groups[i].name.clone();
-                    effects.push(Effect::Fact(Fact::FailbackWaits { group, to, why }));
+                    let left = if at.is_some() { self.time_until_failback(i, &to) } else { None };
+                    effects.push(Effect::Fact(Fact::FailbackWaits { group, to, why, left }));
                 }
             }
         }
@@ -113,6 +114,18 @@ impl Cluster {
         leaders
             .all(|leader| placement.node_of(&leader.name).is_none_or(|node| node == better))
             .then(|| better.clone())
+    }
+
+    /// Returns the milliseconds until the last of the waiting times of a failback is over.
+    fn time_until_failback(&self, i: usize, to: &Name) -> Option<u64> {
+        let Failback::Earned(conditions) = &self.config.groups[i].failback else { return None };
+        let local = &self.local_groups[i];
+        let GroupState::Active { quiet, .. } = local.state else { return None };
+
+        let steady = self.peers.get(to)?.steady + conditions.steady;
+        let flap = local.failback.last_seen_at.map_or(steady, |at| at + conditions.flap);
+        let end = steady.max(quiet + conditions.quiet).max(flap);
+        (end > self.now).then(|| end.since(self.now).as_millis() as u64)
     }
 
     fn check_failback(&mut self, i: usize, epoch: Epoch, to: &Name) -> FailbackCheck {

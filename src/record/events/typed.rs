@@ -108,7 +108,7 @@ events! {
     GroupStuck { epoch: Option<u64> }
     GroupActive { epoch: Option<u64>, took: Option<u64> }
     GroupDown { epoch: Option<u64>, took: Option<u64> }
-    FailbackWaits { to: Option<&'a str> }
+    FailbackWaits { to: Option<&'a str>, left: Option<u64> }
     ReleaseChanged { from: Option<&'a str>, to: Option<&'a str> }
 }
 

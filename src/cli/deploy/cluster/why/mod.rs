@@ -9,6 +9,7 @@ use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
+use crate::record::events::typed::EventData;
 use crate::record::format;
 use crate::ui::cluster::why_not_running;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
@@ -185,6 +186,9 @@ pub fn page(
     }
 
     say("now   ", &describe_current_state(status, part));
+    if let Some(countdown) = describe_failback(status, part, facts) {
+        say("next  ", &countdown);
+    }
     for candidate in part.candidates.iter().filter(|one| part.node.as_deref() != Some(&one.node)) {
         let mut why = candidate.why_not.join("; ");
         if let Some(avoided) = &candidate.avoided {
@@ -210,6 +214,21 @@ pub fn page(
     }
 
     style.for_locale(&out)
+}
+
+/// Describes how long a failback still has to wait. Only the group's node knows that.
+fn describe_failback(status: &ClusterStatus, part: &Part, facts: &[FactLine]) -> Option<String> {
+    if part.node.as_ref() != Some(&status.node) {
+        return None;
+    }
+    let mut of_this_run = facts.iter().rev().take_while(|it| !it.has_kind(EventKind::GroupGiven));
+    let wait = of_this_run.find(|fact| fact.has_kind(EventKind::FailbackWaits))?;
+    let EventData::FailbackWaits { to: Some(to), left: Some(left) } = wait.event() else {
+        return None;
+    };
+
+    let left = (wait.at + left).checked_sub(status.at)?;
+    Some(format!("failback to {to} in {} at the earliest", compact(left)))
 }
 
 /// Describes the group's current state and the lease or heartbeat on which that knowledge rests.
