@@ -39,6 +39,21 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
     reasons
 }
 
+/// Returns a warning if email alerts need a sendmail that this host lacks. They stay enabled,
+/// because it may be installed before the first alert.
+pub(crate) fn missing_sendmail(settings: &Settings) -> Option<String> {
+    let alerts = alert_settings(settings, "");
+    let program = &settings.sendmail;
+    if alerts.to.is_empty() || alerts.smtp.is_some() || !program.is_absolute() || program.exists() {
+        return None;
+    }
+
+    Some(format!(
+        "cannot send email alerts: {} does not exist\nhint: install a mail program or set `smtp`, and then run woodward test-alert",
+        program.display()
+    ))
+}
+
 /// Sets up the valid channels for a process that is not a daemon, and reports the others on
 /// standard error.
 pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {

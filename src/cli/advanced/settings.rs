@@ -70,7 +70,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
     } else {
         Code::Config
     };
-    for doubt in &here.doubtful {
+    for doubt in here.doubtful.iter().chain(&alerts::missing_sendmail(&here.settings)) {
         report::print_stderr(format_args!("warning: {doubt}"));
     }
 
