@@ -19,11 +19,15 @@ use crate::cluster::store::{Seat, Store};
 
 /// How long a client waits for a current view.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a new daemon may take to join, before it reports that it is not in the cluster.
+const JOIN_TIME: Duration = Duration::from_secs(3);
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reads the cluster state and sends requests to the cluster task. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) node: Name,
+    pub(super) started: Duration,
     pub(super) requests: UnboundedSender<RequestMessage>,
     pub(super) refreshes: UnboundedSender<oneshot::Sender<()>>,
     pub(super) view: Arc<ArcSwap<View>>,
@@ -66,6 +70,16 @@ impl Handle {
         if self.refreshes.send(done).is_ok() {
             // The task drops the sender when the view is current.
             let _ = tokio::time::timeout(REFRESH_TIMEOUT, wait).await;
+        }
+    }
+
+    /// Waits for a daemon that has only just started to join, so that a report does not blame etcd
+    /// for a request that is still in flight.
+    pub(crate) async fn await_first_join(&self) {
+        while crate::os::clock::precise() < self.started + JOIN_TIME
+            && matches!(self.view().absence, Some(Absence::NoStore | Absence::Joins))
+        {
+            tokio::time::sleep(JOIN_POLL_INTERVAL).await;
         }
     }
 
