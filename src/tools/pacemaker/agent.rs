@@ -583,7 +583,7 @@ impl Agent {
     /// Returns why the tree gave up, according to its history since `begun`. An example is
     /// `acs gave up: acs/web ended: exit 1`.
     fn failure_reason(&self, begun: u64) -> Option<String> {
-        let mut known = offline::known_trees(None, false).into_iter();
+        let mut known = offline::last_runs(None, false).into_iter();
         let last = known.find(|last| last.rows.iter().any(|row| row.path == self.id))?;
         let end = last.end_event().filter(|end| end.at >= begun)?;
 

@@ -4,6 +4,7 @@
 mod fault;
 mod world;
 
+use std::collections::HashSet;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub(crate) fn resolve_fault_path(
 
 /// Runs the simulation and returns its output.
 pub(crate) fn run_simulation(plan: &Plan, faults: Vec<SimulatedFault>, json: bool) -> String {
-    let mut transcript = Transcript { plan, json, text: String::new(), lines: 0 };
+    let mut transcript = Transcript::new(plan, json);
     let mut world = World::new(plan);
     let stops =
         faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
@@ -115,12 +116,25 @@ struct Transcript<'p> {
     json: bool,
     text: String,
     lines: usize,
+    /// The IDs that several children have.
+    shared_ids: HashSet<&'p str>,
+    name_width: usize,
 }
 
 /// The maximum number of lines printed, which matters for a tree that never settles.
 const MAX_LINES: usize = 400;
 
-impl Transcript<'_> {
+impl<'p> Transcript<'p> {
+    fn new(plan: &'p Plan, json: bool) -> Transcript<'p> {
+        let supervisors = plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
+        let paths = plan.workers.iter().map(|worker| worker.path.as_str()).chain(supervisors);
+        let mut ids = HashSet::new();
+        let shared_ids = paths.clone().map(format::leaf).filter(|id| !ids.insert(*id)).collect();
+        let longest = paths.map(|path| width(short_name(path, &shared_ids))).max().unwrap_or(0);
+        let name_width = longest.clamp(8, 28);
+        Transcript { plan, json, text: String::new(), lines: 0, shared_ids, name_width }
+    }
+
     fn write_events(&mut self, world: &mut World<'_>) {
         for fact in std::mem::take(&mut world.facts).iter().filter(|fact| is_shown(fact)) {
             if self.json {
@@ -148,32 +162,16 @@ impl Transcript<'_> {
         if self.lines >= MAX_LINES {
             return;
         }
-        let longest =
-            self.paths().map(|path| width(self.short_name(path))).max().unwrap_or(0).clamp(8, 28);
-        let name = self.short_name(path);
+        let name = short_name(path, &self.shared_ids);
         let front = format!(
             "{:>10}  {name}{}  ",
             format_virtual_time(at),
-            blanks(longest.saturating_sub(width(name)))
+            blanks(self.name_width.saturating_sub(width(name)))
         );
         let lines = wrap(what, WIDTH.saturating_sub(width(&front)).max(20));
         for (n, line) in lines.iter().enumerate() {
             let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
             let _ = writeln!(self.text, "{front}{line}");
-        }
-    }
-
-    fn paths(&self) -> impl Iterator<Item = &str> {
-        let supervisors = self.plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
-        self.plan.workers.iter().map(|worker| worker.path.as_str()).chain(supervisors)
-    }
-
-    /// Returns the child's ID if it is unique, and otherwise its path below the root.
-    fn short_name<'a>(&self, path: &'a str) -> &'a str {
-        let id = format::leaf(path);
-        match self.paths().filter(|other| format::leaf(other) == id).nth(1) {
-            None => id,
-            Some(_) => path.split_once('/').map_or(path, |(_, below)| below),
         }
     }
 
@@ -239,6 +237,12 @@ impl Transcript<'_> {
             let _ = writeln!(self.text, "{line}");
         }
     }
+}
+
+/// Returns the child's ID if it is unique, and otherwise its path below the root.
+fn short_name<'a>(path: &'a str, shared_ids: &HashSet<&str>) -> &'a str {
+    let id = format::leaf(path);
+    if shared_ids.contains(id) { path.split_once('/').map_or(path, |(_, below)| below) } else { id }
 }
 
 /// Returns whether an event is shown. `starting` events and OTP reports only repeat other events.
