@@ -1,6 +1,9 @@
 //! Reconstructs the last known state of trees whose daemon is not running, by replaying their
 //! histories.
 
+mod latest;
+mod restarts;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
@@ -18,7 +21,6 @@ use crate::record::analysis::availability::timeline::{self, Timelines};
 use crate::record::analysis::condition::{self, Condition, Report};
 use crate::record::analysis::escalation::LATEST_EVENTS;
 use crate::record::analysis::problems::ProblemList;
-use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
@@ -33,6 +35,8 @@ use crate::runtime::status::last_rows;
 use crate::util::input::{self, hang};
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
+use latest::LatestEvents;
+use restarts::Restarts;
 
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing
 /// or failed.
@@ -41,7 +45,8 @@ pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
 /// The last known state of one tree.
 #[derive(Clone, Debug)]
 pub struct LastKnown {
-    /// All readable events, oldest first.
+    /// The events that were read, oldest first. The function that returns the tree says which
+    /// events these are.
     pub all_events: Vec<FactLine>,
     /// The index of the first event of the tree's last run.
     last_run_start: usize,
@@ -65,6 +70,18 @@ pub struct LastKnown {
     history: Option<PathBuf>,
 }
 
+/// The events that were read from the history of a daemon, and the restarts that it records.
+struct Reading {
+    events: Vec<FactLine>,
+    restarts: Restarts,
+}
+
+impl Reading {
+    fn of(events: Vec<FactLine>) -> Reading {
+        Reading { restarts: Restarts::of_events(&events), events }
+    }
+}
+
 /// Builds a status row by replaying events.
 pub(crate) struct RowBuilder {
     /// The row after the events so far.
@@ -80,18 +97,27 @@ pub(crate) struct RowBuilder {
 /// `elsewhere` means that a socket was given explicitly. The default histories may then belong to
 /// another daemon, so only the history in `state` is used.
 pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
-    read_trees(state, elsewhere, read_events)
+    trees_with_events(state, elsewhere, &read_events)
 }
 
-/// Like [`known_trees`], but the events before the last run of each tree may be missing.
+/// Like [`known_trees`], but with only the [latest events](latest) of each tree's last run.
 pub(crate) fn last_runs(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
-    read_trees(state, elsewhere, |kept| read_last_run(kept, 0))
+    read_trees(state, elsewhere, &|kept| read_last_run(kept, 0))
+}
+
+/// Like [`known_trees`], with the events that `read` returns for each history.
+pub(crate) fn trees_with_events(
+    state: Option<&Path>,
+    elsewhere: bool,
+    read: &dyn Fn(&Kept) -> Option<Vec<FactLine>>,
+) -> Vec<LastKnown> {
+    read_trees(state, elsewhere, &|kept| read(kept).map(Reading::of))
 }
 
 fn read_trees(
     state: Option<&Path>,
     elsewhere: bool,
-    read: fn(&Kept) -> Option<Vec<FactLine>>,
+    read: &dyn Fn(&Kept) -> Option<Reading>,
 ) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
@@ -197,7 +223,7 @@ pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Fail
 }
 
 /// Returns the trees that ran lately and are not among `running`. Histories of running trees are
-/// not read, and the events before the last run of each tree may be missing.
+/// not read, and each tree has only the [latest events](latest) of its last run.
 pub fn not_running(
     host: &Host,
     state: Option<&Path>,
@@ -217,14 +243,14 @@ pub(crate) fn not_running_in_full(
     state: Option<&Path>,
     running: &[String],
 ) -> Vec<LastKnown> {
-    read_not_running(host, state, running, |kept, _| read_events(kept))
+    read_not_running(host, state, running, |kept, _| read_events(kept).map(Reading::of))
 }
 
 fn read_not_running(
     host: &Host,
     state: Option<&Path>,
     running: &[String],
-    read: fn(&Kept, u64) -> Option<Vec<FactLine>>,
+    read: fn(&Kept, u64) -> Option<Reading>,
 ) -> Vec<LastKnown> {
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let is_side_note = state.is_none() && !running.is_empty();
@@ -278,20 +304,23 @@ pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
 }
 
-/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree
-/// was started. If the last event is older than `oldest`, only that event is read.
-fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
-    let mut is_last = true;
-    let mut has_start = false;
-    let mut is_first = |fact: &FactLine| {
-        has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
-        let is_too_old = is_last && fact.at < oldest;
-        is_last = false;
-        is_too_old || has_start && fact.begins_run()
-    };
-    history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first)
-        .ok()
-        .map(steady)
+/// Reads the latest events since the first daemon of the last boot in which a tree was started. If
+/// the last event is older than `oldest`, only that event is read.
+fn read_last_run(kept: &Kept, oldest: u64) -> Option<Reading> {
+    let (history, run) = (kept.history.as_deref(), kept.run.as_deref());
+    let last = history_tail::read_back_to(history, run, &mut |_| true).ok()?;
+    if last.iter().all(|fact| fact.at < oldest) {
+        return Some(Reading::of(last));
+    }
+
+    let mut latest = LatestEvents::default();
+    let mut restarts = Restarts::default();
+    history_tail::visit_last_run(history, run, &mut |fact| {
+        restarts.count(&fact);
+        latest.push(fact);
+    })
+    .ok()?;
+    Some(Reading { events: steady(latest.into_events()), restarts })
 }
 
 /// Returns the error for a known tree whose daemon is not running, although other daemons are.
@@ -384,7 +413,7 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
 impl LastKnown {
     /// Returns the trees of a daemon. If its events no longer reach back to the start of its run,
     /// the rows that it has stored supply the children without events.
-    fn of(all: Vec<FactLine>, kept: &Kept) -> Vec<LastKnown> {
+    fn of(Reading { events: all, restarts }: Reading, kept: &Kept) -> Vec<LastKnown> {
         let is_current =
             |stored: &LastRows| all.first().is_some_and(|first| stored.is_current(first.at));
         let stored = match &kept.history {
@@ -400,6 +429,9 @@ impl LastKnown {
         for tree in &mut trees {
             tree.is_placed_by_pacemaker = is_placed_by_pacemaker;
             tree.history.clone_from(&kept.history);
+            for row in &mut tree.rows {
+                row.row.restarts += restarts.of(&row.row.path);
+            }
         }
         trees
     }
@@ -645,13 +677,12 @@ impl LastKnown {
             }
         }
 
-        let up: Vec<String> =
-            self.rows.iter().filter(|row| row.pid.is_some()).map(|row| row.path.clone()).collect();
+        let up = self.rows.iter().filter(|row| row.pid.is_some());
+        let with_processes: HashSet<String> =
+            up.flat_map(|row| ChildPath::new(&row.path).ancestors()).map(str::to_owned).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind == Kind::Supervisor) {
             row.next = None;
-            if row.state != State::Parked
-                && !up.iter().any(|path| format::is_within(path, &row.path))
-            {
+            if row.state != State::Parked && !with_processes.contains(&row.path) {
                 row.state = State::Stopped;
             }
         }
@@ -720,7 +751,6 @@ fn replay_rows<'a>(
     facts: impl Iterator<Item = &'a FactLine>,
 ) -> Vec<ChildState> {
     let mut order: Vec<&str> = stored.iter().map(|child| child.row.path.as_str()).collect();
-    let mut tally = Tally::default();
     let mut folded: HashMap<&str, RowBuilder> =
         stored.iter().map(|child| (child.row.path.as_str(), RowBuilder::resume(child))).collect();
 
@@ -742,7 +772,6 @@ fn replay_rows<'a>(
         });
         if let Some(fact) = fact {
             row.apply_event(fact);
-            row.row.restarts += tally.count_restarts(fact);
         }
     }
 
@@ -877,8 +906,55 @@ mod tests {
     use super::*;
 
     fn replay(facts: Vec<FactLine>) -> LastKnown {
-        let last_seen = facts.last().unwrap().at;
-        LastKnown::from_events(facts, &[], last_seen, None)
+        LastKnown::of(Reading::of(facts), &Kept { history: None, run: None }).remove(0)
+    }
+
+    #[test]
+    fn the_latest_events_of_a_long_run_give_the_same_answers_as_all_of_them() {
+        use crate::record::analysis::why::{Known, explain};
+
+        let mut facts = Vec::new();
+        let mut record = |incident: u64, path: &str, kinds: &[&str]| {
+            for kind in kinds {
+                let seq = facts.len() as u64 + 1;
+                let text = if *kind == "ended" { "ended: exit 1" } else { kind };
+                let fact = FactLine::note(seq, incident, path, incident, kind, text.to_owned());
+                facts.push(FactLine { seq, ..fact });
+            }
+        };
+        let crash = ["ended", "restart", "starting", "started", "ready"];
+        record(0, "", &["daemon_started"]);
+        record(1, "t", &["starting"]);
+        for path in ["t/quiet", "t/held", "t/once", "t/often"] {
+            record(1, path, &crash[2..]);
+        }
+        record(2, "t/held", &["held"]);
+        record(3, "t/once", &crash);
+        for incident in 4..3004 {
+            record(incident, "t/often", &crash);
+            record(0, "t/held", &["job_skipped"]);
+        }
+
+        let directory = tempfile::tempdir().unwrap();
+        let mut lines = Vec::new();
+        for fact in &facts {
+            history::encode(fact, &mut lines);
+        }
+        std::fs::write(history::history_file(directory.path()), lines).unwrap();
+        let kept = Kept { history: Some(directory.path().to_owned()), run: None };
+        let reduced = LastKnown::of(read_last_run(&kept, 0).unwrap(), &kept).remove(0);
+        let whole = replay(facts);
+
+        assert!(reduced.all_events.len() <= 2000, "{} events", reduced.all_events.len());
+        assert_eq!(format!("{:?}", reduced.rows), format!("{:?}", whole.rows));
+        assert_eq!(reduced.rows.iter().map(|row| row.restarts).max(), Some(3000));
+        for row in &whole.rows {
+            let why = |last: &LastKnown| {
+                let facts = last.last_run_events();
+                explain(&Known { path: &row.path, facts, rows: &[], lines: &[], now: 0, zone: 0 })
+            };
+            assert_eq!(why(&reduced), why(&whole));
+        }
     }
 
     #[test]

@@ -86,7 +86,7 @@ fn show_unknown_path(
     now: u64,
     unknown: Failure,
 ) -> Result<Code, Failure> {
-    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
     match args.path.as_ref().map(|asked| offline::locate(&known, asked)) {
         Some(Ok((_, path))) if unknown.code == Code::Usage => {
             show_from_history(args, since, now, offline::path_not_running(client, &path))

@@ -194,7 +194,7 @@ impl Division {
             return Ok(());
         }
 
-        let stored = offline::known_trees(None, false);
+        let stored = offline::last_runs(None, false);
         let stored = stored.iter().flat_map(|last| &last.rows).map(|row| row.path.as_str());
         if !matching(asked, stored)?.is_empty() {
             return Ok(());

@@ -138,7 +138,7 @@ pub(in crate::record) fn create_directory(directory: &Path) -> io::Result<()> {
 ///
 /// The event is written as its `Serialize` implementation would write it. That implementation takes
 /// twice as long, because it escapes each key, and a restart records four events.
-pub(in crate::record) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
+pub(crate) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
     fn put(into: &mut Vec<u8>, key: &str, value: &impl Serialize) {
         into.extend_from_slice(key.as_bytes());
         // Serializing strings, numbers and booleans into memory cannot fail.
@@ -184,7 +184,7 @@ fn frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     into.extend_from_slice(b"}\n");
 }
 
-fn decode(line: &[u8]) -> Option<(FactLine, &[u8])> {
+pub(super) fn decode(line: &[u8]) -> Option<(FactLine, &[u8])> {
     let fact = verified(line)?;
     Some((serde_json::from_slice(fact).ok()?, fact))
 }

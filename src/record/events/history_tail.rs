@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -46,6 +46,46 @@ pub(crate) fn read_back_to(
     Ok(facts)
 }
 
+/// Calls `each` with the events of a history and a run state, oldest first, from the first daemon of
+/// the last boot in which a tree was started. The events are decoded once, and not collected.
+pub(crate) fn visit_last_run(
+    directory: Option<&Path>,
+    run: Option<&Path>,
+    each: &mut dyn FnMut(FactLine),
+) -> io::Result<()> {
+    let [starting, daemon_started] = [EventKind::Starting, EventKind::DaemonStarted].map(kind_finder);
+    let mut has_start = false;
+    let mut is_first = |json: &[u8]| {
+        let wanted = if has_start { &daemon_started } else { &starting };
+        if wanted.find(json).is_none() {
+            return false;
+        }
+        let Ok(fact) = serde_json::from_slice::<FactLine>(json) else { return false };
+        has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
+        has_start && fact.begins_run()
+    };
+
+    let stored = open(directory)?;
+    let mut newest = Vec::new();
+    let flow = unwritten(&stored, run, &mut |_, json| {
+        newest.extend(serde_json::from_slice::<FactLine>(json));
+        if is_first(json) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    if flow.is_continue() {
+        let first = find_backwards(&stored, &mut |_, json| is_first(json))?;
+        forwards(&stored, first.unwrap_or_default(), each)?;
+    }
+    for fact in newest.into_iter().rev() {
+        each(fact);
+    }
+    Ok(())
+}
+
+/// Returns a search for the events of a kind, which is much faster than decoding them.
+fn kind_finder(kind: EventKind) -> Finder<'static> {
+    Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()
+}
+
 /// Calls `each` with the events of a history about `top` from the time `since` on, newest first,
 /// until it returns `Break`.
 pub(crate) fn visit_back_to(
@@ -81,10 +121,7 @@ pub(crate) fn last_of_paths(
     mut paths: BTreeMap<String, u64>,
     kinds: &[EventKind],
 ) -> io::Result<Vec<FactLine>> {
-    let kinds: Vec<_> = kinds
-        .iter()
-        .map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned())
-        .collect();
+    let kinds: Vec<_> = kinds.iter().copied().map(kind_finder).collect();
     let stored = open(directory)?;
     let mut facts = Vec::new();
     let mut take = |mark: Mark, json: &[u8]| {
@@ -163,7 +200,38 @@ pub(in crate::record) fn backwards(
     files: &Files,
     each: Visitor<'_>,
 ) -> io::Result<ControlFlow<()>> {
-    for (file, length) in files.iter().rev() {
+    let found = find_backwards(files, &mut |mark, json| each(mark, json).is_break())?;
+    Ok(if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+}
+
+/// The beginning of a line in [`Files`].
+#[derive(Clone, Copy, Default)]
+struct Position {
+    file: usize,
+    offset: u64,
+}
+
+/// Calls `each` with every intact event from `first` on.
+fn forwards(files: &Files, first: Position, each: &mut dyn FnMut(FactLine)) -> io::Result<()> {
+    for (number, (file, length)) in files.iter().enumerate().skip(first.file) {
+        let offset = if number == first.file { first.offset } else { 0 };
+        let mut reader = BufReader::with_capacity(BLOCK_SIZE as usize, file);
+        reader.seek(SeekFrom::Start(offset))?;
+        for line in reader.take(length - offset).split(b'\n') {
+            if let Some((fact, _)) = history::decode(&line?) {
+                each(fact);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the position of the last intact event that `is_wanted` accepts.
+fn find_backwards(
+    files: &Files,
+    is_wanted: &mut dyn FnMut(Mark, &[u8]) -> bool,
+) -> io::Result<Option<Position>> {
+    for (number, (file, length)) in files.iter().enumerate().rev() {
         // `carried` is the end of a line whose beginning is in an earlier block.
         let mut end = *length;
         let mut carried = Vec::new();
@@ -180,15 +248,20 @@ pub(in crate::record) fn backwards(
             block.append(&mut carried);
             let cut =
                 if start == 0 { 0 } else { memchr::memchr(b'\n', &block).unwrap_or(block.len()) };
-            for json in block[cut..].rsplit(|byte| *byte == b'\n').filter_map(history::verified) {
-                if Mark::read(json).is_some_and(|mark| each(mark, json).is_break()) {
-                    return Ok(ControlFlow::Break(()));
+            let mut line_end = block.len();
+            let line_starts = memchr::memrchr_iter(b'\n', &block[cut..]).map(|at| cut + at + 1);
+            for line_start in line_starts.chain([cut]) {
+                if let Some(json) = history::verified(&block[line_start..line_end])
+                    && Mark::read(json).is_some_and(|mark| is_wanted(mark, json))
+                {
+                    return Ok(Some(Position { file: number, offset: start + line_start as u64 }));
                 }
+                line_end = line_start.saturating_sub(1);
             }
             block.truncate(cut);
             end = start;
             carried = block;
         }
     }
-    Ok(ControlFlow::Continue(()))
+    Ok(None)
 }
