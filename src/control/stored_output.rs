@@ -68,7 +68,11 @@ pub(crate) fn find(
     });
     let stores: Vec<Store> = stores.collect();
 
-    let crashes = facts().filter(|fact| is_selected(&fact.path));
+    (stores, recorded_lines(facts().filter(|fact| is_selected(&fact.path))))
+}
+
+/// Returns the last lines that crash events have recorded, oldest first.
+pub(super) fn recorded_lines<'f>(crashes: impl Iterator<Item = &'f FactLine>) -> Vec<Line> {
     // A failed start stores the same lines in two events, so only one event per generation counts.
     let by_generation = crashes.map(|fact| fact.last_lines());
     let by_generation: BTreeMap<_, _> = by_generation
@@ -76,7 +80,7 @@ pub(crate) fn find(
         .collect_map();
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
     lines.stable_sort_by_key(|line| line.at);
-    (stores, lines)
+    lines
 }
 
 /// Returns where the output is stored of the services that a daemon's `history` names, and that are

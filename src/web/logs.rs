@@ -22,18 +22,17 @@ use super::history::Stored;
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
+use crate::control::log_search::{self, LastLines, Sources};
 use crate::control::message::{ApiError, Dropped};
 use crate::control::{comes_after, target};
 use crate::record::Line;
-use crate::record::events::fact::FactLine;
 use crate::record::events::history;
 use crate::record::format::is_within;
 use crate::record::log_search::filter::{Filter, Options};
-use crate::record::log_search::search::{FoundLine, Search, StreamKey};
+use crate::record::log_search::search::StreamKey;
 use crate::record::output::stores::Store;
 use crate::settings::Setting;
 use crate::util::report::Code;
-use crate::util::sort::StableSort;
 use crate::util::task::{boxed, spawn, spawn_blocking};
 
 const DEFAULT_LINES: usize = 1000;
@@ -79,6 +78,9 @@ pub(super) struct Found {
     stored: Vec<String>,
     /// Whether a daemon runs any of the paths, so that new lines can follow.
     live: bool,
+    /// The requested paths that their daemon no longer has.
+    #[serde(skip)]
+    removed: Vec<String>,
     /// The newest line of each stream at the time of the search.
     #[serde(skip)]
     newest: HashMap<StreamKey, Line>,
@@ -91,8 +93,134 @@ struct Batch {
     dropped: u64,
 }
 
-/// A daemon, and the encoded list of the requested paths that it runs.
-type Source<'a> = (&'a Endpoint, String);
+/// A daemon, and the requested paths that are in its trees. No paths means everything.
+type Source<'a> = (&'a Endpoint, Vec<String>);
+
+/// What the daemons have reported for a search.
+#[derive(Default)]
+struct Reported {
+    memory: Vec<Line>,
+    stores: Vec<Store>,
+    /// The directories of their histories.
+    histories: Vec<String>,
+    /// The requested paths that they no longer have.
+    removed: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Reported {
+    /// Asks a daemon for its lines, and where it stores older ones.
+    async fn add(&mut self, socket: &Path, paths: &[String]) -> Result<(), ApiError> {
+        let mut current = paths.to_vec();
+        match lines_in_memory(socket, paths).await {
+            Ok(lines) => self.memory.extend(lines),
+            Err(problem) if problem.code == MISSING && !paths.is_empty() => {
+                current.clear();
+                for path in paths {
+                    let uri = format!("/v1/logs?path={}&n=0", encode(path));
+                    match client::ask::<Vec<Line>>(Method::GET, socket, &uri).await {
+                        Ok(_) => current.push(path.clone()),
+                        Err(problem) if problem.code == MISSING => self.removed.push(path.clone()),
+                        Err(problem) => return Err(problem),
+                    }
+                }
+                if !current.is_empty() {
+                    self.memory.extend(lines_in_memory(socket, &current).await?);
+                }
+            }
+            Err(problem) => return Err(problem),
+        }
+
+        // The file names that a remote daemon reports must not be opened on this host.
+        if target::redirection().is_some() {
+            return Ok(());
+        }
+        // The stores of the other services tell where the output of a removed service is.
+        let list = if current.len() < paths.len() { String::new() } else { path_list(paths) };
+        let uri = format!("/v1/logs/stores?path={list}");
+        match client::ask::<Vec<Store>>(Method::GET, socket, &uri).await {
+            Ok(stores) => self.stores.extend(stores),
+            Err(problem) => {
+                self.warnings.push(format!("only recent lines are searched: {}", problem.error));
+            }
+        }
+
+        let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
+        let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
+        if let Some(history) = history
+            && !history.value.is_empty()
+        {
+            self.histories.push(history.value);
+        }
+        Ok(())
+    }
+
+    /// Returns the last `count` matching lines. It blocks on files and the journal.
+    fn search(
+        self,
+        paths: &[String],
+        stored: Option<Stored>,
+        filter: &Filter,
+        count: usize,
+    ) -> Result<Found, ApiError> {
+        let Reported { mut memory, stores, histories, removed, mut warnings } = self;
+        let (mut stores, neighbours): (Vec<Store>, Vec<Store>) =
+            stores.into_iter().partition(|store| log_search::contains(paths, &store.path));
+        let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
+        let (files, lines, mut events) = stored.map(|stored| stored.output()).unwrap_or_default();
+        stores.extend(files);
+        memory.extend(lines);
+
+        let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
+        let mut unread = &histories[..];
+        if !removed.is_empty() {
+            events.extend(histories.iter().map(read));
+            unread = &[];
+        }
+        let is_recorded =
+            |path: &str| events.iter().flatten().any(|event| is_within(&event.path, path));
+        let unknown: Vec<&String> = removed.iter().filter(|path| !is_recorded(path)).collect();
+        let describe = |path: &str| {
+            format!("cannot find {path}: it is neither in its tree nor in a readable history")
+        };
+        if let Some(path) = unknown.first()
+            && unknown.len() == paths.len()
+        {
+            return Err(ApiError::new(MISSING, describe(path)));
+        }
+        warnings.extend(unknown.iter().map(|path| describe(path)));
+
+        let newest: HashMap<StreamKey, &Line> =
+            memory.iter().map(|line| (stream_key(line), line)).collect();
+        let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
+
+        let read_histories = || {
+            events.extend(unread.iter().map(read));
+            events
+        };
+        let search = Sources { paths, stores, neighbours, memory }.search(filter, read_histories);
+        let LastLines { lines, omitted, warnings: gaps, from } =
+            log_search::last_lines(search, filter, count);
+        Ok(Found {
+            lines: lines.into_iter().map(|entry| entry.line).collect(),
+            more: omitted > 0,
+            warnings: [gaps.texts(from), warnings].concat(),
+            stored: stored_paths,
+            live: false,
+            removed,
+            newest,
+        })
+    }
+}
+
+async fn lines_in_memory(socket: &Path, paths: &[String]) -> Result<Vec<Line>, ApiError> {
+    let uri = format!("/v1/logs?path={}&n={ALL_LINES}", path_list(paths));
+    client::ask(Method::GET, socket, &uri).await
+}
+
+fn path_list(paths: &[String]) -> String {
+    encode(&paths.join(","))
+}
 
 impl LogQuery {
     fn filter(&self) -> Result<Filter, ApiError> {
@@ -119,15 +247,15 @@ impl LogQuery {
         self.path.split(',').filter(|path| !path.is_empty()).collect()
     }
 
-    /// Returns the daemons to ask. The `stored` paths need none.
+    /// Returns the daemons that have any of the paths, except for those that are `left_out`.
     fn sources<'a>(
         &self,
         answers: &'a Answers,
-        stored: &[String],
+        left_out: &[String],
     ) -> Result<Vec<Source<'a>>, ApiError> {
         let mut paths = self.paths();
         let is_all = paths.is_empty();
-        paths.retain(|path| !stored.iter().any(|other| other == path));
+        paths.retain(|path| !left_out.iter().any(|other| other == path));
         let is_unknown =
             |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
         if let Some(path) = paths.iter().find(is_unknown) {
@@ -136,9 +264,9 @@ impl LogQuery {
             return Err(answers.silent.clone().unwrap_or_else(unknown));
         }
         let source = |endpoint: &'a Endpoint| {
-            let own: Vec<&str> =
-                paths.iter().copied().filter(|path| runs_path(endpoint, path)).collect();
-            (is_all || !own.is_empty()).then(|| (endpoint, encode(&own.join(","))))
+            let own = paths.iter().copied().filter(|path| runs_path(endpoint, path));
+            let own: Vec<String> = own.map(str::to_owned).collect();
+            if is_all || !own.is_empty() { Some((endpoint, own)) } else { None }
         };
         Ok(answers.endpoints.iter().filter_map(source).collect())
     }
@@ -161,72 +289,36 @@ impl LogQuery {
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
         let sources = self.sources(answers, &stored_paths)?;
 
-        let mut memory = Vec::new();
-        let mut stores = Vec::new();
-        let mut histories = Vec::new();
-        let mut warnings = Vec::new();
+        let mut reported = Reported::default();
         if let Some(silent) = &answers.silent
             && self.path.is_empty()
         {
-            warnings.push(silent.error.clone());
+            reported.warnings.push(silent.error.clone());
         }
-        for (Endpoint { socket, .. }, paths) in &sources {
-            let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}");
-            match client::ask::<Vec<Line>>(Method::GET, socket, &uri).await {
-                Ok(lines) => memory.extend(lines),
+        for (endpoint, paths) in &sources {
+            match reported.add(&endpoint.socket, paths).await {
+                Ok(()) => {}
                 Err(problem) if sources.len() == 1 => return Err(problem),
-                Err(problem) => {
-                    warnings.push(problem.error);
-                    continue;
-                }
-            }
-
-            // The file names that a remote daemon reports must not be opened on this host.
-            if target::redirection().is_some() {
-                continue;
-            }
-            let uri = format!("/v1/logs/stores?path={paths}");
-            match client::ask::<Vec<Store>>(Method::GET, socket, &uri).await {
-                Ok(more) => stores.extend(more),
-                Err(problem) => {
-                    warnings.push(format!("only recent lines are searched: {}", problem.error))
-                }
-            }
-
-            let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
-            let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
-            if let Some(history) = history
-                && !history.value.is_empty()
-            {
-                histories.push(history.value);
+                Err(problem) => reported.warnings.push(problem.error),
             }
         }
-
         if target::redirection().is_some() {
-            warnings.push("only recent lines of other hosts are searched; `woodward logs -H` also reads their log files".to_owned());
+            reported.warnings.push("only recent lines of other hosts are searched; `woodward logs -H` also reads their log files".to_owned());
         }
 
+        let left_out = [&stored_paths[..], &reported.removed].concat();
+        let live = !self.sources(answers, &left_out)?.is_empty();
+        let paths: Vec<String> = self.paths().into_iter().map(str::to_owned).collect();
         let permit = SEARCHES.acquire().await;
         let run = move || {
             let _permit = permit;
-            let (files, lines, mut events) =
-                stored.map(|stored| stored.output()).unwrap_or_default();
-            stores.extend(files);
-            memory.extend(lines);
-            let read_events = move || {
-                let read =
-                    |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
-                events.extend(histories.iter().map(read));
-                events
-            };
-            last_matches(&filter, &stores, memory, read_events, count)
+            reported.search(&paths, stored, &filter, count)
         };
 
-        let mut found = spawn_blocking(run).await.map_err(|error| {
+        let found = spawn_blocking(run).await.map_err(|error| {
             ApiError::with_code(Code::Failed, format!("cannot search the logs: {error}"))
-        })?;
-        found.warnings.extend(warnings);
-        Ok(Found { stored: stored_paths, live: !sources.is_empty(), ..found })
+        })??;
+        Ok(Found { live, ..found })
     }
 
     /// Returns an event stream. It begins with the result of a search (`found`) or an error
@@ -257,7 +349,7 @@ impl LogQuery {
         let begun = async {
             let answers = answers.as_ref().map_err(ApiError::clone)?;
             let found = self.search(answers, stored).await?;
-            let sources = self.sources(answers, &found.stored)?;
+            let sources = self.sources(answers, &[&found.stored[..], &found.removed].concat())?;
             Ok::<_, ApiError>((found, self.filter()?, sources))
         };
         let (found, filter, sources) = match begun.await {
@@ -276,7 +368,7 @@ impl LogQuery {
         {
             // The stream begins with the lines in memory, so nothing that arrived during the search
             // is missed.
-            let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");
+            let uri = format!("/v1/logs?path={}&n={ALL_LINES}&follow=true", path_list(&paths));
             let socket = endpoint.socket.clone();
             let sender = sender.clone();
             followers.spawn(boxed(async move {
@@ -336,47 +428,6 @@ impl Batch {
             self.dropped += 1;
         }
     }
-}
-
-/// Runs a search, which may block on files and the journal, and keeps its last `count` lines.
-fn last_matches(
-    filter: &Filter,
-    stores: &[Store],
-    mut memory: Vec<Line>,
-    events: impl FnOnce() -> Vec<Vec<FactLine>>,
-    count: usize,
-) -> Found {
-    let newest: HashMap<StreamKey, &Line> =
-        memory.iter().map(|line| (stream_key(line), line)).collect();
-    let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
-
-    memory.stable_sort_by_key(|line| line.at);
-    let mut search = Search::new(filter, stores, memory, events);
-    if !filter.is_set() {
-        search.skip_to_last(count + 1);
-    }
-
-    let mut last = VecDeque::<FoundLine>::new();
-    let mut more = false;
-    let warnings = search.run(|entry| {
-        if last.len() < count {
-            return last.push_back(entry.clone());
-        }
-        more = true;
-        // Swapping reuses the buffers of the oldest entry.
-        if let Some(mut oldest) = last.pop_front() {
-            std::mem::swap(&mut oldest, entry);
-            last.push_back(oldest);
-        }
-    });
-
-    let from = if more {
-        last.front().map_or(u64::MAX, |first| first.sort_time + 1)
-    } else {
-        filter.since
-    };
-    let lines = last.into_iter().map(|entry| entry.line).collect();
-    Found { lines, more, warnings: warnings.texts(from), stored: Vec::new(), live: true, newest }
 }
 
 fn stream_key(line: &Line) -> StreamKey {

@@ -8,7 +8,7 @@ pub(in crate::cli) mod printer;
 #[cfg(feature = "full")]
 mod units;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -19,6 +19,7 @@ use super::successor::{Followed, connection_closed};
 use crate::control::client::routes::Route;
 use crate::control::client::{Client, encode, routes};
 use crate::control::comes_after;
+use crate::control::log_search::{self, LastLines, Sources};
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
 use crate::control::stored_output;
@@ -26,7 +27,7 @@ use crate::control::target::{Target, invalid_response, query_each};
 use crate::record::Line;
 use crate::record::log_search::filter;
 use crate::record::log_search::filter::Filter;
-use crate::record::log_search::search::{Cursor, FoundLine, Search, StreamKey};
+use crate::record::log_search::search::{Cursor, Search, StreamKey};
 use crate::record::output::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
@@ -171,21 +172,11 @@ fn from_daemons(
             }
         }
 
-        // Only the history knows the services that an apply has removed from a supervisor, or
-        // renamed.
         let read_histories = || {
             queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect::<Vec<_>>()
         };
-        let has_supervisor =
-            paths.is_empty() || paths.iter().any(|path| stores.iter().all(|it| it.path != *path));
-        let known = (has_supervisor && filter.is_set()).then(read_histories);
-        for history in known.iter().flatten() {
-            let former = stored_output::of_former_services(history, &stores);
-            stores.extend(former.into_iter().filter(|store| paths::contains(&paths, &store.path)));
-        }
-
-        let histories = || known.unwrap_or_else(read_histories);
-        let search = Search::new(filter, &stores, memory, histories).with_cursors(others.cursors);
+        let sources = Sources { paths: &paths, stores, neighbours: Vec::new(), memory };
+        let search = sources.search(filter, read_histories).with_cursors(others.cursors);
         print(args, filter, search, &mut printer, true);
     } else {
         for line in &memory[memory.len().saturating_sub(most)..] {
@@ -301,7 +292,7 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
 fn print(
     args: &Args,
     filter: &Filter,
-    mut search: Search<'_>,
+    search: Search<'_>,
     printer: &mut Printer,
     succeeds: bool,
 ) {
@@ -316,24 +307,8 @@ fn print(
         return warnings.print(filter.since);
     };
 
-    if !filter.is_set() {
-        search.skip_to_last(most);
-    }
-    let mut last = VecDeque::<FoundLine>::new();
-    let mut omitted = 0u64;
-    let warnings = search.run(|entry| {
-        if last.len() < most {
-            return last.push_back(entry.clone());
-        }
-        omitted += 1;
-        // Swapping reuses the buffers of the oldest entry.
-        if let Some(mut oldest) = last.pop_front() {
-            std::mem::swap(&mut oldest, entry);
-            last.push_back(oldest);
-        }
-    });
-
-    for entry in &last {
+    let LastLines { lines, omitted, warnings, from } = log_search::last_lines(search, filter, most);
+    for entry in &lines {
         printer.line(&entry.line);
     }
     printer.flush();
@@ -344,9 +319,5 @@ fn print(
             omitted + most as u64
         ));
     }
-    warnings.print(if omitted > 0 {
-        last.front().map_or(u64::MAX, |first| first.sort_time + 1)
-    } else {
-        filter.since
-    });
+    warnings.print(from);
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::cli::control::selection::{is_pattern, matching, suggest_replicas};
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint, routes};
+pub(crate) use crate::control::log_search::contains;
 use crate::control::offline::{self, LastKnown};
 use crate::control::target::{Target, warn_if_silent};
 use crate::util::report::{Code, Failure};
@@ -152,9 +153,4 @@ impl Scope<'_> {
 fn no_match(pattern: &str) -> Failure {
     Failure::usage(format!("cannot find {pattern}: no path matches"))
         .hint("run `woodward status --all` to list all paths")
-}
-
-/// Returns whether `path` is at or below one of `selected`. An empty selection contains everything.
-pub fn contains(selected: &[String], path: &str) -> bool {
-    selected.is_empty() || selected.iter().any(|top| crate::record::format::is_within(path, top))
 }
