@@ -111,7 +111,8 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     let actions = incident.actions.iter().skip(usize::from(incident.kind == Kind::Operator));
     let actions = actions.map(|action| {
         let comment = action.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
-        (action.at, format!("{} {} by {}{comment}", action.action, action.path, action.by))
+        let limit = action.limit.as_ref().map(|limit| format!(" {limit}")).unwrap_or_default();
+        (action.at, format!("{} {}{limit} by {}{comment}", action.action, action.path, action.by))
     });
 
     let mut steps: Vec<(u64, String)> = escalations.chain(actions).collect();

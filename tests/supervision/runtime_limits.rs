@@ -39,6 +39,63 @@ fn runtime_limits_survive_daemon_restarts_and_applies_as_root() {
 }
 
 #[test]
+fn an_apply_drops_the_limits_of_services_that_are_gone_as_root() {
+    let [kept, unsaved, saved, grown] =
+        ["kept", "unsaved", "saved", "grown"].map(|id| sleeper(id, 1000));
+    let bed = Bed::up(&tree("", &[kept.clone(), unsaved.clone(), saved.clone(), grown.clone()]));
+    bed.client_ok(&["set", "t/saved", "tasks_max=71", "--save"]);
+    for path in ["t/kept", "t/unsaved", "t/grown"] {
+        bed.client_ok(&["set", path, "tasks_max=72"]);
+    }
+    let has_limit = |path: &str| bed.client_ok(&["status", path]).contains("tasks_max");
+    let apply_to = |children: &[String]| {
+        bed.write("tree.toml", &tree("", children));
+        let out = bed.client(&["apply"]);
+        assert!(out.status.success(), "{out:?}");
+        String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned()
+    };
+
+    let text = apply_to(&[kept.clone(), sleeper("renamed", 1000), grown]);
+    assert!(text.contains("dropping the limits that woodward set gave t/saved, t/unsaved"), "{text}");
+    assert_eq!(bed.read("tree.d/99-set.toml").trim(), "");
+
+    // A supervisor cannot have the limit of the service that it replaces.
+    let supervisor =
+        "[[child]]\nid = 'grown'\nchild = [{ id = 'a', command = 'sleep 1000' }]\n".to_owned();
+    let text = apply_to(&[kept, unsaved, saved, supervisor]);
+    assert!(text.contains("gave t/grown, because"), "{text}");
+    crate::support::daemon::kill_the_daemon(&bed);
+    bed.wait_until_up();
+    assert_eq!(["t/kept", "t/unsaved", "t/saved"].map(has_limit), [true, false, false]);
+    bed.stop();
+}
+
+#[test]
+fn a_change_of_limits_is_recorded_with_its_service_key_and_value_as_root() {
+    let bed = Bed::up(&tree("", &[sleeper("a", 1000)]));
+    bed.client_ok(&["set", "t/a", "memory_max=64M", "tasks_max=77"]);
+    bed.client_ok(&["set", "t/a", "tasks_max="]);
+    bed.client_ok(&["apply", "--undo"]);
+
+    let events = bed.client_ok(&["events", "--json"]);
+    let events = events.lines().map(|line| serde_json::from_str(line).expect("an event is JSON"));
+    let changes: Vec<String> = events
+        .filter(|it: &serde_json::Value| it["kind"] == "limit_set" || it["kind"] == "applied")
+        .map(|it| format!("{} {} {}", it["path"], it["fields"]["key"], it["fields"]["value"]))
+        .collect();
+    let expected = [
+        r#""t/a" "memory_max" "64M""#,
+        r#""t/a" "tasks_max" "77""#,
+        r#""t/a" "tasks_max" null"#,
+        r#""t/a" "tasks_max" "77""#,
+    ];
+    assert_eq!(changes, expected);
+    let incidents = bed.client_ok(&["incidents"]);
+    assert!(incidents.contains("memory_max set to 64M by "), "{incidents}");
+    bed.stop();
+}
+
+#[test]
 fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
     let service = "[[child]]\nid = \"a\"\ncommand = \"chrt -f 1 sleep 1000\"\n".to_owned();
     let bed = Bed::up(&tree("", &[service]));

@@ -167,15 +167,19 @@ fn an_outdated_variable_and_a_damaged_limit_are_repaired_without_a_daemon() {
     assert_saved_stop(&bed, "t/motor");
 
     std::fs::create_dir(bed.path().join("tree.d")).expect("a directory can be made");
-    for layer in ["\0".repeat(40), "[[child]]\nid = \"removed\"\nmemory_max = \"1G\"\n".to_owned()]
-    {
-        shut_down(&mut bed);
-        bed.write("tree.d/99-set.toml", &layer);
-        bed.write("output", "");
-        bed.run(&["tree.toml"]);
-        assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
-        repair_and_run(&mut bed);
-    }
+    shut_down(&mut bed);
+    bed.write("tree.d/99-set.toml", &"\0".repeat(40));
+    bed.write("output", "");
+    bed.run(&["tree.toml"]);
+    assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
+    repair_and_run(&mut bed);
+
+    shut_down(&mut bed);
+    bed.write("tree.d/99-set.toml", "[[child]]\nid = \"removed\"\nmemory_max = \"1G\"\n");
+    bed.run(&["tree.toml"]);
+    bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+    wait_until_started(&bed);
+    assert!(bed.output().contains("gave t/removed are ignored"), "{}", bed.output());
     bed.stop();
 }
 

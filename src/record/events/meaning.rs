@@ -146,6 +146,8 @@ pub(crate) enum Command {
     /// A line was typed into a console.
     Input,
     Silence,
+    /// A resource limit was set or reset.
+    Set,
 }
 
 impl Command {
@@ -161,6 +163,7 @@ impl Command {
             Command::Exec => "exec",
             Command::Input => "input",
             Command::Silence => "silence",
+            Command::Set => "set",
         }
     }
 
@@ -176,7 +179,8 @@ impl Command {
             | Command::Reload
             | Command::Exec
             | Command::Input
-            | Command::Silence => None,
+            | Command::Silence
+            | Command::Set => None,
         }
     }
 }
@@ -277,6 +281,7 @@ impl FactLine {
             EventData::Held { .. } => Meaning::Command(Command::Hold),
             EventData::Silenced { .. } => Meaning::Command(Command::Silence),
 
+            EventData::LimitSet { .. } => Meaning::Command(Command::Set),
             EventData::Applied { .. } => Meaning::Applied,
             EventData::StartedByApply { .. } => Meaning::Changed(ByApply::Started),
             EventData::StoppedByApply { .. } => Meaning::Changed(ByApply::Stopped),

@@ -64,6 +64,8 @@ events! {
 
     /// `pending` is set if the change takes effect only when the failover group next starts here.
     Applied { revision: Option<u64>, cause: Option<RevisionCause>, pending: bool }
+    /// `value` is missing if the value in the tree file applies again.
+    LimitSet { key: &'a str, value: Option<&'a str> }
     StartedByApply { changed: Option<Vec<&'a str>> }
     StoppedByApply { changed: Option<Vec<&'a str>> }
     RestartedByApply { changed: Option<Vec<&'a str>> }

@@ -245,6 +245,13 @@ impl Batch {
             }
         }
 
+        for proposal in &self.proposals {
+            if let Some(dropped) = &proposal.dropped_limits {
+                let notes = if self.terms.dry { &mut self.data_notes } else { &mut self.notices };
+                notes.push(notice(&proposal.source.id, dropped.describe()));
+            }
+        }
+
         let stored = handle.revisions().stored();
         for proposal in self.proposals.iter_mut().filter(|proposal| proposal.is_from_disk) {
             let tree = proposal.source.id.clone();

@@ -14,7 +14,7 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 use super::super::Who;
 use super::super::apply::{
     ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, Reload, Waits,
-    What, applied_event, digest,
+    What, applied_event, digest, limit_event,
 };
 use super::super::changes::machine::Revision;
 use super::{Dispatcher, ReplyChannel, ShutdownState};
@@ -24,6 +24,7 @@ use crate::plan::{Plan, WorkerPlan, instantiate, outline};
 use crate::record::format::is_within;
 use crate::runtime::hosts::groups::GroupEvent;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::runtime::plans::set::LimitChange;
 use crate::runtime::plans::table::KeyedPlan;
 use crate::runtime::recovery::applied::{Applied, Source};
 
@@ -56,6 +57,7 @@ impl Dispatcher {
             source,
             options,
             overrides,
+            limit_changes,
             purpose,
             skips_trials,
             mut already_run,
@@ -180,7 +182,8 @@ impl Dispatcher {
 
         self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
         self.step_engine(EngineInput::ExpectTrials(trials));
-        let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
+        let done =
+            self.switch_to_plan(renewal, instances, &forecast, revision.as_ref(), limit_changes);
         self.step_engine(EngineInput::ExpectTrials(Vec::new()));
         Ok((Reload { forecast, done: Some(done) }, waits))
     }
@@ -281,6 +284,7 @@ impl Dispatcher {
         instances: Vec<ReplannedInstance>,
         forecast: &Forecast,
         revision: Option<&Revision>,
+        limit_changes: Option<Vec<LimitChange>>,
     ) -> oneshot::Receiver<Reply> {
         let plan = renewal.plan().clone();
         let tree = renewal.tree();
@@ -316,7 +320,13 @@ impl Dispatcher {
         self.configuration.restart_reasons = restart_reasons(forecast);
 
         let who = self.requests.requester.clone().unwrap_or_default();
-        self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
+        if let Some(changes) = &limit_changes {
+            for change in changes {
+                self.record.fact(limit_event(change, &who));
+            }
+        } else {
+            self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
+        }
         self.replan_live(&id);
         if self.is_group(&id) {
             self.groups.report(&id, 0, GroupEvent::Replanned);

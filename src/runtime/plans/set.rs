@@ -2,8 +2,9 @@
 //!
 //! The overrides form a layer on top of the tree file, which exists only in the daemon until it is
 //! saved as `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives
-//! daemon restarts and later applies until it is reset.
+//! daemon restarts and later applies until it is reset or its service is removed.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
@@ -24,6 +25,15 @@ pub struct Set {
     pub values: Vec<(String, String)>,
     /// Whether to write the overrides to disk, so that they also apply to the next run.
     pub save: bool,
+}
+
+/// A limit that has been set or reset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct LimitChange {
+    pub path: String,
+    pub key: &'static str,
+    /// The new value, or `None` if the value in the tree file applies again.
+    pub value: Option<String>,
 }
 
 /// Returns the path of the override layer of a tree file.
@@ -159,6 +169,61 @@ pub(in crate::runtime) fn differing(one: &str, other: &str, path: &str) -> Vec<S
     keys
 }
 
+/// Returns the limits in a layer of `tree`, by path and key.
+fn limits(layer: &str, tree: &str) -> BTreeMap<(String, &'static str), String> {
+    let mut all = BTreeMap::new();
+    let root: Table = layer.parse().unwrap_or_default();
+    let mut unvisited = vec![(tree.to_owned(), &root)];
+    while let Some((path, table)) = unvisited.pop() {
+        let children = table.get("child").and_then(Value::as_array).into_iter().flatten();
+        for child in children.filter_map(Value::as_table) {
+            let Some(id) = child.get("id").and_then(Value::as_str) else { continue };
+            let path = format!("{path}/{id}");
+            for key in LIMITS.iter().map(|limit| limit.key) {
+                if let Some(value) = child.get(key) {
+                    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                    all.insert((path.clone(), key), text);
+                }
+            }
+            unvisited.push((path, child));
+        }
+    }
+    all
+}
+
+/// Returns the paths for which a layer of `tree` has limits.
+pub(in crate::runtime) fn limited_paths(layer: &str, tree: &str) -> Vec<String> {
+    let mut paths: Vec<String> = limits(layer, tree).into_keys().map(|(path, _)| path).collect();
+    paths.dedup();
+    paths
+}
+
+/// Returns a layer without the limits of `paths`.
+pub(in crate::runtime) fn without(layer: &str, paths: &[String]) -> String {
+    let mut layer = layer.to_owned();
+    for path in paths {
+        let values = LIMITS.iter().map(|limit| (limit.key.to_owned(), String::new())).collect();
+        if let Ok(rest) = put(&layer, &Set { path: path.clone(), values, save: false }) {
+            layer = rest;
+        }
+    }
+    layer
+}
+
+/// Returns how the limits of `tree` change when the layer `new` replaces `old`.
+pub(in crate::runtime) fn changes(old: &str, new: &str, tree: &str) -> Vec<LimitChange> {
+    let mut old = limits(old, tree);
+    let mut changes = Vec::new();
+    for (limit, value) in limits(new, tree) {
+        if old.remove(&limit).as_ref() != Some(&value) {
+            let (path, key) = limit;
+            changes.push(LimitChange { path, key, value: Some(value) });
+        }
+    }
+    changes.extend(old.into_keys().map(|(path, key)| LimitChange { path, key, value: None }));
+    changes
+}
+
 /// Returns the keys that a layer sets for the child at `path`.
 fn child_of(layer: &str, path: &str) -> Table {
     let Ok(mut at) = layer.parse::<Table>() else { return Table::new() };
@@ -212,6 +277,11 @@ mod tests {
         let layer = put(&layer, &set("t/b", &[("tasks_max", "9")])).expect("it is one");
         assert_eq!(differing(&layer, "", "t/g/a"), ["cpu_weight", "memory_max"]);
         assert_eq!(differing(&layer, "", "t/g"), [""; 0]);
+        assert_eq!(limited_paths(&layer, "t"), ["t/b", "t/g/a"]);
+        let rest = without(&layer, &["t/b".to_owned()]);
+        let change = |value| LimitChange { path: "t/b".to_owned(), key: "tasks_max", value };
+        assert_eq!(changes(&layer, &rest, "t"), [change(None)]);
+        assert_eq!(changes(&rest, &layer, "t"), [change(Some("9".to_owned()))]);
         let layer = put(&layer, &set("t/g/a", &[("memory_max", ""), ("cpu_weight", "")]))
             .expect("it is one");
         assert_eq!(layer.trim(), "[[child]]\nid = \"b\"\ntasks_max = 9");

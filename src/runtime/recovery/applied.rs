@@ -502,6 +502,19 @@ impl Applied {
         }
     }
 
+    /// Notes that the override layer of a tree file now has the text `saved` on disk.
+    pub(in crate::runtime) fn note_saved_overrides(&mut self, file: &Path, saved: String) {
+        match self.set.get(file) {
+            Some(layer) if layer.trim() != saved.trim() => {
+                self.beneath.insert(file.to_path_buf(), saved);
+            }
+            _ => {
+                self.set.remove(file);
+                self.beneath.remove(file);
+            }
+        }
+    }
+
     /// Removes a tree from the configuration.
     pub(in crate::runtime) fn remove(&mut self, tree: &str) {
         if let Some(at) = self.sources.iter().position(|source| source.id == tree) {

@@ -4,7 +4,7 @@
 use crate::util::values::encoding;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use woodward_engine::event::Key;
@@ -12,6 +12,7 @@ use woodward_engine::spec::{self, Children, Kind};
 
 use super::each;
 use super::variables::{Context, Datum, Item, Mode, Origin, Variable, Variables};
+use crate::plan::resources::LIMITS;
 use crate::plan::{LeftOut, SupervisorPlan, WorkerPlan};
 use crate::tree::checks::advice::Programs;
 use crate::tree::checks::{advice, rules};
@@ -24,8 +25,8 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Data, Table, Value};
 use crate::tree::syntax::written_keys::{ChildKeys, WrittenKey};
-use crate::tree::{keys, supervisor};
-use crate::util::diagnostic::Report;
+use crate::tree::{OVERRIDE_LAYER, keys, supervisor};
+use crate::util::diagnostic::{Report, Severity};
 use crate::util::diagnostic::source::Span;
 use crate::util::input::limits::{CHILDREN, NESTING};
 
@@ -262,9 +263,28 @@ impl Reader {
             }
         }
         for (overlay, _) in overlays.iter().filter(|(_, used)| !used) {
-            occurrences.extend(self.occurrences(overlay, level));
+            if self.is_from_set(overlay) {
+                let path = format!("{}/{}", level.path, overlay.text("id").unwrap_or_default());
+                let message = format!(
+                    "the limits that `woodward set` gave {path} are ignored, because the tree has no such child"
+                );
+                self.report().without_span(Severity::Warning, message);
+            } else {
+                occurrences.extend(self.occurrences(overlay, level));
+            }
         }
         occurrences
+    }
+
+    /// Returns whether an overlay has nothing but limits that `woodward set` has written. Such an
+    /// overlay never declares a new child.
+    fn is_from_set(&self, overlay: &Table) -> bool {
+        let file = &self.vars.report.sources.file(overlay.span.file).name;
+        let is_limit = |key: &str| LIMITS.iter().any(|limit| limit.key == key);
+
+        Path::new(file).ends_with(OVERRIDE_LAYER)
+            && overlay.entries.iter().all(|it| matches!(&*it.key, "id" | "child") || is_limit(&it.key))
+            && overlay.tables("child").chain(&overlay.overlays).all(|child| self.is_from_set(child))
     }
 
     /// Plans the children of a supervisor.

@@ -153,6 +153,9 @@ pub(crate) struct Action {
     /// The name of the command, or `input` for a line typed into a console.
     pub action: String,
     pub path: String,
+    /// For `set`, the limit as `KEY=VALUE`. The value is empty if the limit was reset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<String>,
     /// The operator's comment.
     pub text: Option<String>,
 }

@@ -680,6 +680,8 @@ impl Builder {
                 && draft.down == 0
                 && draft.changed == incident.began
                 && draft.affected.is_empty()
+                // One command can set several limits, of which the failure lists only the last.
+                && incident.actions.iter().all(|action| action.limit.is_none())
                 && listed_with_failure.contains(&(incident.began, incident.path.clone()));
 
             !is_idle_apply
@@ -716,7 +718,11 @@ impl Builder {
 /// Returns the command that an event records, unless its operator is unknown.
 fn action(fact: &FactLine, name: &str) -> Option<Action> {
     let Who { by, text } = fact.operator().filter(|who| !who.by.is_empty())?;
-    Some(Action { at: fact.at, by, action: name.to_owned(), path: fact.path.clone(), text })
+    let limit = match fact.event() {
+        EventData::LimitSet { key, value } => Some(format!("{key}={}", value.unwrap_or_default())),
+        _ => None,
+    };
+    Some(Action { at: fact.at, by, action: name.to_owned(), path: fact.path.clone(), limit, text })
 }
 
 fn add_action(incident: &mut Incident, action: &Action) {
