@@ -438,9 +438,38 @@ struct Signs {
     crashes: Vec<u64>,
     /// A fault that an event has reported, and when it expires.
     reported: Option<(Finding, u64)>,
+    /// Since when the service has been well, while it has no open problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    well_since: Option<u64>,
+    /// The latest trouble, if the service had recovered from the earlier signs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    relapse: Option<Relapse>,
+}
+
+/// Trouble that began after a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Relapse {
+    at: u64,
+    earlier_failures: u32,
 }
 
 impl Signs {
+    /// Returns the start and the number of failures of the problem that `fault` would open. Signs
+    /// from before a recovery count only if the problem is that they recur.
+    fn extent(&self, fault: &Finding) -> (u64, u32) {
+        let is_loop = |fault: &Finding| fault.kind == ProblemKind::CrashLoop;
+        let recurs = is_loop(fault)
+            || self.reported.as_ref().is_some_and(|(reported, _)| is_loop(reported))
+            || !fault.is_failure && self.active_in_total >= DEGRADED_IN_TOTAL;
+
+        match self.relapse {
+            Some(Relapse { at, earlier_failures }) if !recurs => {
+                (at.max(self.first), self.failures.saturating_sub(earlier_failures))
+            }
+            _ => (self.first, self.failures),
+        }
+    }
+
     /// Returns when the current run will have outlived those between the crashes. The rows do not
     /// know about the restarts of supervisors, or about those that are no failures.
     fn outlived_at(&self) -> u64 {
@@ -538,6 +567,11 @@ impl Tracker {
     fn signs(&mut self, now: u64, key: String) -> &mut Signs {
         let signs =
             self.signs.entry(key).or_insert_with(|| Signs { first: now, ..Signs::default() });
+        if let Some(since) = signs.well_since.take()
+            && now >= since + CALM_FOR
+        {
+            signs.relapse = Some(Relapse { at: now, earlier_failures: signs.failures });
+        }
         signs.last = now;
         signs
     }
@@ -748,6 +782,15 @@ impl Tracker {
             }
             let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open())
             else {
+                let is_well = matches!(
+                    survey.conditions.get(key),
+                    None | Some(Condition::Healthy | Condition::Stopped)
+                );
+                if is_gone && is_well {
+                    signs.well_since.get_or_insert(now);
+                } else {
+                    signs.well_since = None;
+                }
                 continue;
             };
             problem.failures = signs.failures;
@@ -803,7 +846,11 @@ impl Tracker {
             now >= active_since + wait || is_last && wait <= FAILED_FOR
         } else if fault.certainty == Certainty::Lasting {
             if !is_open {
-                signs.first = signs.first.min(now.saturating_sub(fault.lasted));
+                let began = now.saturating_sub(fault.lasted);
+                signs.first = signs.first.min(began);
+                if let Some(relapse) = &mut signs.relapse {
+                    relapse.at = relapse.at.min(began);
+                }
             }
             true
         } else if fault.is_failure {
@@ -820,8 +867,14 @@ impl Tracker {
             now >= active_since + DEGRADED_FOR || signs.active_in_total >= DEGRADED_IN_TOTAL
         };
 
-        let new =
-            Problem { failures: signs.failures, ..Problem::new(now, signs.first, fault.clone()) };
+        let (since, failures) = signs.extent(fault);
+        if lasts && !is_open {
+            signs.first = since;
+            signs.failures = failures;
+            signs.relapse = None;
+        }
+
+        let new = Problem { failures, ..Problem::new(now, since, fault.clone()) };
         match self.problems.get_mut(key) {
             Some(problem) if is_open => problem.see(now, fault),
             earlier if lasts => {

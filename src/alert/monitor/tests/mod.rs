@@ -1217,3 +1217,34 @@ fn a_flapping_problem_keeps_its_age_unless_it_has_stayed_away_for_ten_minutes() 
     night.pass(MINUTE, &[parked("t/a")]);
     assert_eq!(since(&night), returned);
 }
+
+#[test]
+fn a_crash_that_has_recovered_does_not_count_toward_the_age_of_a_later_outage() {
+    let mut night = Night::default();
+    night.state.tracker.note_failure(night.now, "t/a");
+    night.pass(5 * MINUTE, &[]);
+    night.restart_daemon();
+
+    let began = night.now;
+    night.state.tracker.note_failure(began, "t/a");
+    // The failure is listed before it has lasted long enough to be announced.
+    for time in [SECOND, 15 * SECOND] {
+        night.pass(time, &[parked("t/a")]);
+        let problem = &night.list()[0];
+        assert_eq!((problem.since, problem.failures), (began, 1));
+    }
+    assert_eq!(night.alerts().map(|alert| alert.since).collect::<Vec<_>>(), [began]);
+}
+
+#[test]
+fn a_crash_loop_begins_with_its_first_crash() {
+    let mut night = Night::default();
+    for _ in 0..3 {
+        night.pass(MINUTE, &[]);
+        night.state.tracker.note_failure(night.now, "t/a");
+        night.state.tracker.note_crash(night.now, degraded("t/a", ProblemKind::CrashLoop).into());
+    }
+    night.pass(15 * SECOND, &[]);
+    let problem = &night.list()[0];
+    assert_eq!((problem.since, problem.failures), (MINUTE, 3));
+}
