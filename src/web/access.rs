@@ -451,7 +451,7 @@ fn cookie_name(listen: SocketAddr) -> String {
 
 /// Returns whether a browser sent the request. Browsers omit `Sec-Fetch-Mode` without HTTPS, so the
 /// page also marks its own requests, and its event streams are recognized by their type.
-fn is_from_browser(headers: &HeaderMap) -> bool {
+pub(super) fn is_from_browser(headers: &HeaderMap) -> bool {
     headers.contains_key("sec-fetch-mode")
         || headers.contains_key("x-requested-with")
         || headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")

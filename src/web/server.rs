@@ -24,7 +24,7 @@ use axum::serve::Listener;
 use axum::{Extension, Json, Router};
 use serde_json::json;
 
-use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, refused};
+use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, is_from_browser, refused};
 use super::accounts::Role;
 use super::listen::{Connections, Peer};
 use super::live::Live;
@@ -133,7 +133,9 @@ async fn require_login(
 ) -> Response {
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
         // The page shows the login form on 401, so use that only if there are accounts.
-        let (status, hint) = if console.access.has_accounts() {
+        let (status, hint) = if console.access.has_accounts() && is_from_browser(request.headers()) {
+            (StatusCode::UNAUTHORIZED, "log in again")
+        } else if console.access.has_accounts() {
             (
                 StatusCode::UNAUTHORIZED,
                 "log in; a script or a scraper must use HTTP basic authentication",

@@ -197,6 +197,8 @@ fn forecast(known: &Present<'_>) -> Option<String> {
 
     let period = span(Duration::from_secs(limit.period.into()));
     let Limit { used, intensity, .. } = limit;
+    // The crash that exceeds the limit is counted, but is not followed by a restart.
+    let used = used.min(intensity);
     Some(format!("{} has used {used} of its {intensity} restarts in {period}", budget_owner.path))
 }
 
