@@ -133,7 +133,8 @@ async fn require_login(
 ) -> Response {
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
         // The page shows the login form on 401, so use that only if there are accounts.
-        let (status, hint) = if console.access.has_accounts() && is_from_browser(request.headers()) {
+        let (status, hint) = if console.access.has_accounts() && is_from_browser(request.headers())
+        {
             (StatusCode::UNAUTHORIZED, "log in again")
         } else if console.access.has_accounts() {
             (

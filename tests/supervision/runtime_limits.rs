@@ -56,7 +56,10 @@ fn an_apply_drops_the_limits_of_services_that_are_gone_as_root() {
     };
 
     let text = apply_to(&[kept.clone(), sleeper("renamed", 1000), grown]);
-    assert!(text.contains("dropping the limits that woodward set gave t/saved, t/unsaved"), "{text}");
+    assert!(
+        text.contains("dropping the limits that woodward set gave t/saved, t/unsaved"),
+        "{text}"
+    );
     assert_eq!(bed.read("tree.d/99-set.toml").trim(), "");
 
     // A supervisor cannot have the limit of the service that it replaces.

@@ -444,7 +444,8 @@ fn read_proposal(
         DroppedLimits::find(applied, &source, reading.plan.as_ref())
     });
     if let Some(dropped) = &dropped_limits {
-        (reading, keys, options) = read(dropped_limits::options_with(applied, file, &dropped.layer));
+        (reading, keys, options) =
+            read(dropped_limits::options_with(applied, file, &dropped.layer));
     }
     let reading = reading.beside(|| {
         let replaced = of_tree.map_or(file, |source| &source.file);

@@ -26,8 +26,8 @@ use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Data, Table, Value};
 use crate::tree::syntax::written_keys::{ChildKeys, WrittenKey};
 use crate::tree::{OVERRIDE_LAYER, keys, supervisor};
-use crate::util::diagnostic::{Report, Severity};
 use crate::util::diagnostic::source::Span;
+use crate::util::diagnostic::{Report, Severity};
 use crate::util::input::limits::{CHILDREN, NESTING};
 
 /// The state of reading one tree.
@@ -283,7 +283,10 @@ impl Reader {
         let is_limit = |key: &str| LIMITS.iter().any(|limit| limit.key == key);
 
         Path::new(file).ends_with(OVERRIDE_LAYER)
-            && overlay.entries.iter().all(|it| matches!(&*it.key, "id" | "child") || is_limit(&it.key))
+            && overlay
+                .entries
+                .iter()
+                .all(|it| matches!(&*it.key, "id" | "child") || is_limit(&it.key))
             && overlay.tables("child").chain(&overlay.overlays).all(|child| self.is_from_set(child))
     }
 

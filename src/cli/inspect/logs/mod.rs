@@ -289,13 +289,7 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
 /// Prints the result of a search, or its last lines, followed by its warnings. If the command
 /// `succeeds` whatever the search finds, a closed pipe ends it, because the rest of the search may
 /// take minutes.
-fn print(
-    args: &Args,
-    filter: &Filter,
-    search: Search<'_>,
-    printer: &mut Printer,
-    succeeds: bool,
-) {
+fn print(args: &Args, filter: &Filter, search: Search<'_>, printer: &mut Printer, succeeds: bool) {
     let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
         let warnings = search.run(|entry| {
             printer.line(&entry.line);
