@@ -258,7 +258,8 @@ sites: dist
 	examples/storage/install
 	tests/beds/cluster/install
 	SITES=1 PROGRAM_UNDER_TEST=$(DIST) cargo test --package woodward --test main -- \
-		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::grid cluster::storage --nocapture --test-threads=1
+		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::grid cluster::observatory cluster::storage \
+		--nocapture --test-threads=1
 
 chaos: build
 	examples/mini-acs/install

@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use super::bed::{Bed, HOSTS, timing};
+use crate::sites::disk::Disk;
 use crate::sites::witness::Witness;
 use crate::support::bed::{program, repository};
 
@@ -29,8 +30,9 @@ impl Example {
         example
     }
 
-    /// Runs `examples/NAME/site.toml` on all hosts, with `share` mounted on `/srv/NAME`.
-    pub fn install_with_share(&self, name: &str, share: &str) {
+    /// Runs `examples/NAME/site.toml` on all hosts, with `share` mounted on `/srv/NAME`. `layer`
+    /// has further keys for the tree.
+    pub fn install_with_share(&self, name: &str, share: &Disk, layer: &str) {
         let source = repository("").display().to_string();
         let directory = format!("{CHECKOUT}/examples/{name}");
         for host in HOSTS {
@@ -45,7 +47,8 @@ impl Example {
                      done"
                 ),
             );
-            let layer = format!("[failover]\ntiming = {}\nfailback = \"manual\"\n", timing());
+            let layer =
+                format!("[failover]\ntiming = {}\nfailback = \"manual\"\n{layer}", timing());
             self.bed.write(host, &format!("{directory}/site.d/test.toml"), &layer);
             self.bed
                 .woodward(host, &[(self.group, format!("include = \"{directory}/site.toml\"\n"))]);
@@ -54,11 +57,12 @@ impl Example {
 
     /// Adds a line to `/etc/fstab`, and mounts it now and at each boot, unless `/etc/mount-fails`
     /// exists.
-    pub fn add_mount(&self, host: &str, source: &str, target: &str) {
+    pub fn add_mount(&self, host: &str, disk: &Disk, target: &str) {
+        let source = disk.path().display().to_string();
         self.bed.write(host, "/etc/fstab", &format!("{source} {target} none bind 0 0\n"));
         // The hosts share `/srv` with the machine, so each covers it first.
         let script = format!(
-            "mount -t tmpfs tmpfs /srv && mkdir -p {source} {target} && touch /run/mount-point-exists \
+            "mount -t tmpfs tmpfs /srv && mkdir -p {target} && touch /run/mount-point-exists \
              && test ! -e /etc/mount-fails && mount {target}"
         );
         self.bed.spawn(host, "mount", &[], &["sh", "-c", &script]);
@@ -81,11 +85,80 @@ impl Example {
         for host in others(active) {
             self.reboot_without_mount(host);
         }
-        self.bed.wait("a problem that names the share", |_| {
-            self.row(active, self.group).is_some_and(|row| {
-                row["problems"].to_string().contains(&format!("{target} is not mounted"))
-            })
+        self.wait_for_problem(active, &format!("{target} is not mounted"));
+    }
+
+    /// Returns whether a host has an open problem that contains `text`.
+    pub fn has_problem(&self, host: &str, text: &str) -> bool {
+        let status = self.client(host, &["status", "--json"]).stdout;
+        let rows: Vec<Value> = serde_json::from_slice(&status).unwrap_or_default();
+        rows.iter().any(|row| row["problems"].to_string().contains(text))
+    }
+
+    pub fn wait_for_problem(&self, host: &str, text: &str) {
+        self.bed.wait(&format!("a problem with {text:?}"), |_| self.has_problem(host, text));
+    }
+
+    /// Keeps a disk full until a host has opened a problem for it.
+    pub fn fill_disk(&self, host: &str, disk: &Disk) {
+        self.bed.wait("a problem that names the full disk", |_| {
+            disk.fill();
+            self.has_problem(host, "No space left")
         });
+        disk.make_room();
+    }
+
+    /// Disconnects the active host until another host has taken over and `meanwhile` has returned.
+    pub fn pull_cable(&self, meanwhile: impl Fn()) {
+        let host = self.active();
+        self.bed.run(&["partition", &format!("{host}|{},c1", others(host).join(","))]);
+        self.wait_for_takeover(host);
+        meanwhile();
+        self.bed.run(&["heal"]);
+        self.wait_until_joined(host);
+    }
+
+    /// Freezes the active host until another host has taken over and `meanwhile` has returned.
+    pub fn freeze(&self, meanwhile: impl Fn()) {
+        let host = self.active();
+        self.bed.run(&["pause", host]);
+        self.wait_for_takeover(host);
+        meanwhile();
+        self.bed.run(&["resume", host]);
+        self.bed.wait("one host to give up the address", |_| {
+            HOSTS.into_iter().filter(|host| self.has_address(host)).count() == 1
+        });
+        self.wait_until_joined(host);
+    }
+
+    /// Kills all members of etcd until the site has stopped.
+    pub fn lose_etcd(&self) {
+        self.bed.run(&["etcd", "kill"]);
+        self.bed.wait("the site to stop", |_| !HOSTS.iter().any(|host| self.has_address(host)));
+        self.bed.run(&["etcd", "run"]);
+        self.active();
+    }
+
+    /// Cuts the power of hosts and disks at the same moment. The hosts stay off.
+    pub fn cut_power(&self, hosts: &[&str], disks: &[&Disk]) {
+        self.bed.run(&[&["pause"], hosts].concat());
+        for disk in disks {
+            disk.cut_power();
+        }
+        self.bed.run(&[&["kill"], hosts].concat());
+        for disk in disks {
+            disk.restore_power();
+        }
+    }
+
+    /// Cuts the power of all hosts and of these disks, and boots the hosts again.
+    pub fn cut_all_power(&self, disks: &[&Disk]) {
+        self.cut_power(&HOSTS, disks);
+        self.bed.run(&[&["boot"], &HOSTS[..]].concat());
+        for host in HOSTS {
+            self.wait_until_joined(host);
+        }
+        self.active();
     }
 
     /// Waits until a service on one of these hosts waits for `target`, checks that nothing was
@@ -167,6 +240,10 @@ impl Example {
     /// Switches a host on, and waits until it has joined etcd.
     pub fn boot(&self, host: &str) {
         self.bed.run(&["boot", host]);
+        self.wait_until_joined(host);
+    }
+
+    fn wait_until_joined(&self, host: &str) {
         self.bed.wait(&format!("{host} to join"), |bed| {
             self.client(host, &["cluster", "status", "--json"]).stdout.starts_with(b"{")
                 && bed.etcd_is_healthy()

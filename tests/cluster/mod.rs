@@ -23,6 +23,7 @@ mod namespace;
 mod network;
 mod node_facts;
 mod nodes;
+mod observatory;
 mod operators;
 mod pacemaker;
 mod problems;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::bed::{now, timing};
 use super::example::Example;
-use crate::sites::witness::{Witness, file_names};
+use crate::sites::disk::Disk;
+use crate::sites::witness::{Witness, file_names, shared_directory};
 use crate::support::bed::repository;
 
 const ADDRESS: &str = "10.0.0.50";
@@ -37,18 +38,19 @@ failback = { steady = "4s", quiet = "4s", flap = "5s" }
 "#;
 
 /// Runs rsync with the options in `/etc/rsync-options`, so that a test can slow down its transfers.
-const RSYNC: &str = "#!/bin/sh\nexec /usr/bin/rsync $(cat /etc/rsync-options) \"$@\"\n";
+/// It replaces the host's rsync, because a wrapper elsewhere would depend on the order of `PATH`.
+const RSYNC: &str = "#!/bin/sh\nexec /usr/lib/real/rsync $(cat /etc/rsync-options) \"$@\"\n";
 
-fn start_pair() -> Example {
+fn start_pair(disks: &[Disk; 2]) -> Example {
     let site = Example::new("storage", ADDRESS);
     let tree = |name: &str| {
         fs::read_to_string(repository(&format!("supervisors/{name}.toml"))).expect("a tree")
     };
     let script = repository("examples/storage/pair");
-    for host in PAIR {
-        site.add_mount(host, "/var/disk", DISK);
-        site.bed.write(host, "/usr/local/bin/rsync", RSYNC);
-        site.shell(host, "chmod 755 /usr/local/bin/rsync; touch /etc/rsync-options");
+    for (host, disk) in PAIR.into_iter().zip(disks) {
+        site.add_mount(host, disk, DISK);
+        site.shell(host, "install -D /usr/bin/rsync /usr/lib/real/rsync; touch /etc/rsync-options");
+        site.bed.write(host, "/usr/bin/rsync", RSYNC);
         site.shell(host, &format!("install -D {script:?} /usr/local/share/woodward/storage/pair"));
         let trees = [
             ("storage", tree("storage")),
@@ -97,7 +99,7 @@ fn wait_for_failback(site: &Example) {
 
 /// Cuts the power of the active host during a client's download, and lets the tree return to that
 /// host.
-fn cut_power_during_download(site: &Example, witness: &Witness) {
+fn cut_power_during_download(site: &Example, witness: &Witness, disk: &Disk) {
     let bed = &site.bed;
     bed.spawn_once(
         "c1",
@@ -110,7 +112,7 @@ fn cut_power_during_download(site: &Example, witness: &Witness) {
     bed.spawn_once("c1", "download", &["sh", "-c", &load]);
     bed.wait("the download to begin", |bed| bed.shell("c1", "test -s /var/copy").status.success());
 
-    bed.run(&["kill", "h1"]);
+    site.cut_power(&["h1"], &[disk]);
     let dead = now();
     let reads = || -> Vec<f64> {
         bed.lines("c1", "cat /var/reads").iter().filter_map(|at| at.parse().ok()).collect()
@@ -145,10 +147,7 @@ fn empty_the_standby(site: &Example, witness: &Witness) {
     wait_until_fill_is(site, "healthy");
     site.shell("h1", "echo --bwlimit=50 >/etc/rsync-options");
     empty_disk(site, "h2");
-    site.bed.wait("a problem that names the missing files", |_| {
-        let status = site.client("h1", &["status"]);
-        String::from_utf8_lossy(&status.stdout).contains("h2 lacks")
-    });
+    site.wait_for_problem("h1", "h2 lacks");
     witness.wait_for_work();
     assert!(!has_large_file(site, "h2"), "new files were acknowledged only after the fill");
     wait_until_fill_is(site, "degraded");
@@ -158,6 +157,12 @@ fn empty_the_standby(site: &Example, witness: &Witness) {
     site.crash("h1", "storage/fill");
     wait_until_fill_is(site, "healthy");
     assert!(has_large_file(site, "h2"), "the problem ended before the fill");
+}
+
+/// Empties the disk of a host that has not mounted it.
+fn replace_disk(site: &Example, host: &str, disk: &Disk) {
+    site.shell(host, &format!("rm -r {:?}/*", disk.path()));
+    site.mount_late(&[host], DISK);
 }
 
 fn empty_disk(site: &Example, host: &str) {
@@ -202,14 +207,42 @@ fn use_up_the_disk(site: &Example) {
     assert_eq!(site.pid("h1", "storage/fill"), pid, "the full disk made fill exit");
 }
 
-fn inject_faults(site: &Example, witness: &mut Witness) {
+/// Injects the faults that all sites share.
+fn inject_outages(site: &Example, witness: &mut Witness, disks: &[Disk; 2]) {
+    let mut check = |fault: &str, inject: &dyn Fn()| {
+        witness.fault(fault, |_| {
+            inject();
+            wait_for_failback(site);
+        });
+        judge(site, witness);
+    };
+    let wait_for_service = || {
+        site.bed.wait("the other host to serve", |_| serves_large_file(site));
+    };
+
+    check("the active host's cable is pulled", &|| site.pull_cable(wait_for_service));
+    check("the standby freezes and resumes", &|| {
+        wait_until_fill_is(site, "healthy");
+        site.bed.run(&["pause", "h2"]);
+        let frozen = now();
+        wait_until_fill_is(site, "degraded");
+        println!("storage: fill was degraded {:.1} s after the standby froze", now() - frozen);
+        site.bed.run(&["resume", "h2"]);
+    });
+    check("etcd is lost", &|| site.lose_etcd());
+    check("the standby's disk is full", &|| site.fill_disk("h2", &disks[1]));
+    check("the active host's disk is full", &|| site.fill_disk("h1", &disks[0]));
+    check("all hosts lose power", &|| site.cut_all_power(&[&disks[0], &disks[1]]));
+}
+
+fn inject_faults(site: &Example, witness: &mut Witness, disks: &[Disk; 2]) {
     let mut check = |fault: &str, inject: &dyn Fn(&Witness)| {
         witness.fault(fault, inject);
         judge(site, witness);
     };
 
     check("the active host loses power, and returns", &|witness| {
-        cut_power_during_download(site, witness)
+        cut_power_during_download(site, witness, &disks[0])
     });
     for (host, service) in [
         ("h1", "storage/download"),
@@ -221,8 +254,8 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
     }
     check("the data source is unreachable", &|_| {
         site.bed.run(&["partition", "c1|h1,h2"]);
-        site.bed.wait("a download to fail", |bed| {
-            bed.shell("h1", &format!("test -s {DISK}/download.errors")).status.success()
+        site.bed.wait("a download to fail", |_| {
+            site.row("h1", "storage/download").is_some_and(|row| row["condition"] == "degraded")
         });
         site.bed.run(&["heal"]);
     });
@@ -237,8 +270,7 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
         wait_for_failback(site);
         site.reboot_without_mount("h2");
         wait_until_fill_is(site, "degraded");
-        site.shell("h2", "rm -r /var/disk; mkdir /var/disk");
-        site.mount_late(&["h2"], DISK);
+        replace_disk(site, "h2", &disks[1]);
         wait_until_fill_is(site, "healthy");
     });
     check("the other host then loses power, and returns with a new disk", &|_| {
@@ -246,8 +278,7 @@ fn inject_faults(site: &Example, witness: &mut Witness) {
         site.bed.run(&["kill", "h1"]);
         site.wait_for_takeover("h1");
         site.boot("h1");
-        site.shell("h1", "rm -r /var/disk; mkdir /var/disk");
-        site.mount_late(&["h1"], DISK);
+        replace_disk(site, "h1", &disks[0]);
         wait_for_failback(site);
     });
     check("the active host's disk is unmounted", &|_| {
@@ -286,7 +317,8 @@ fn count_duplicate_addresses(site: &Example, stop: &AtomicBool) -> usize {
 
 #[test]
 fn both_hosts_keep_every_acknowledged_file_under_each_fault() {
-    let site = start_pair();
+    let disks = PAIR.map(|host| Disk::inside(shared_directory(host)));
+    let site = start_pair(&disks);
     let mut witness = Witness::new("storage", || site.bed.report());
     let mission = witness.directory().to_owned();
     site.shell(
@@ -300,11 +332,19 @@ fn both_hosts_keep_every_acknowledged_file_under_each_fault() {
     let stranger = site.bed.shell("c1", "rsync /etc/hostname rsync://h2:18731/archive/");
     assert!(!stranger.status.success(), "only the other machine may bring copies");
 
+    // A frozen host cannot give up its address, so this fault comes before the watcher starts.
+    witness.fault("the active host freezes and resumes", |_| {
+        site.freeze(|| site.bed.wait("the other host to serve", |_| serves_large_file(&site)));
+        wait_for_failback(&site);
+    });
+    judge(&site, &mut witness);
+
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let watching = StopOnDrop(&stop);
         let watcher = scope.spawn(|| count_duplicate_addresses(&site, &stop));
-        inject_faults(&site, &mut witness);
+        inject_outages(&site, &mut witness, &disks);
+        inject_faults(&site, &mut witness, &disks);
         drop(watching);
         assert_eq!(watcher.join().expect("the watcher exits"), 0, "both machines had the address");
     });

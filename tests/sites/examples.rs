@@ -5,13 +5,14 @@
 //! `examples/mini-acs/install` install. Without it they fail instead of being skipped. `make sites`
 //! runs them at full size, and prints the figures for `examples/README.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::sites::acs_real::{directory_outside_tmp, is_hidden_by_private_tmp};
+use crate::sites::disk::Disk;
 use crate::sites::witness::file_names;
 use crate::support::bed::{Bed, free_port, kill, program, repository};
 use crate::support::random::Random;
@@ -26,23 +27,44 @@ pub fn is_full_size() -> bool {
 pub struct Site {
     pub bed: Bed,
     pub ports: Vec<u16>,
+    pub state: PathBuf,
 }
 
 impl Site {
-    pub fn up(tree: &str, ports: &[&str]) -> Site {
-        let mut site = Site { bed: Bed::new(), ports: ports.iter().map(|_| free_port()).collect() };
+    /// Runs a tree with its files on `disk`. Each of `vars` is `NAME=VALUE`.
+    pub fn up(tree: &str, disk: &Disk, ports: &[&str], vars: &[&str]) -> Site {
+        let numbers = ports.iter().map(|_| free_port()).collect();
+        let mut site = Site { bed: Bed::new(), ports: numbers, state: disk.path() };
         let mut args = vec![repository(&format!("supervisors/{tree}.toml")).display().to_string()];
-        args.extend(["--var".to_owned(), format!("state={}", site.state().display())]);
+        args.push(format!("--var=state={}", site.state.display()));
+        args.extend(vars.iter().map(|var| format!("--var={var}")));
         for (name, port) in ports.iter().zip(&site.ports) {
-            args.extend(["--var".to_owned(), format!("{name}={port}")]);
+            args.push(format!("--var={name}={port}"));
         }
         site.bed.run(&args);
         site.bed.wait_until_up();
         site
     }
 
-    pub fn state(&self) -> PathBuf {
-        self.bed.path().join("state")
+    /// Runs the alert monitor with this analysis. Its second port receives alerts.
+    pub fn integral(disk: &Disk, analyse: &str) -> Site {
+        Site::up("integral", disk, &["backup", "alerts"], &[&format!("analyse={analyse}")])
+    }
+
+    pub fn grid(disk: &Disk) -> Site {
+        Site::up("grid", disk, &["controller", "node", "storage"], &[])
+    }
+
+    /// Returns the output of a Slurm command, or `None` if it fails, as with a busy controller.
+    pub fn slurm(&self, program: &str, args: &[&str]) -> Option<String> {
+        let mut command = Command::new(program);
+        command.args(args).env("SLURM_CONF", self.state.join("slurm.conf"));
+        let output = command.output().expect("Slurm is installed");
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    pub fn files(&self, dir: &str) -> BTreeSet<String> {
+        file_names(&self.state.join(dir))
     }
 
     /// Runs a program that must succeed, and returns its output.
@@ -67,44 +89,40 @@ impl Site {
     }
 
     fn count_files(&self, dir: &str) -> usize {
-        file_names(&self.state().join(dir)).len()
+        self.files(dir).len()
     }
 }
 
 #[test]
-fn jobs_and_alerts_are_analysed_despite_crashes() {
+fn alerts_are_analysed_despite_crashes() {
     let broker = repository("examples/integral/python/bin/comet-sendvo");
     assert!(broker.exists(), "{} is missing: examples/integral/install makes it", broker.display());
-    let site = Site::up("integral", &["queue", "backup", "alerts"]);
-    let mut put = Command::new(repository("examples/integral/jobq.py"));
-    put.env("BEANSTALK", format!("127.0.0.1:{}", site.ports[0])).args(["put", "--tube", "osa"]);
-    put.args((0..60).map(|n| format!("job {n}")));
-    site.stdout_of(put);
+    let disk = Disk::new();
+    let site = Site::integral(&disk, "sleep 0.1; cat");
+    for number in 0..60 {
+        fs::write(site.state.join(format!("pending/{number}")), "alert").expect("a file");
+    }
     let all = [
-        "integral/analysis/queue",
+        "integral/alert-receiver",
         "integral/analysis/workers/worker0",
         "integral/analysis/workers/worker1",
     ];
-    assert_eq!(site.kill(all[0], &all), all, "a new queue has new workers");
-    assert_eq!(site.kill(all[1], &all), [all[1]], "a worker comes back alone");
+    assert_eq!(site.kill(all[1], &all), [all[1]], "a worker restarts alone");
+    assert_eq!(site.kill(all[0], &all), [all[0]], "the receiver restarts alone");
 
-    assert_eq!(
-        site.kill("integral/alert-receiver", &["integral/alert-receiver", all[0]]),
-        ["integral/alert-receiver"]
-    );
     let mut send = Command::new(broker);
-    send.args(["--host=127.0.0.1", &format!("--port={}", site.ports[2]), "-f"]);
+    send.args(["--host=127.0.0.1", &format!("--port={}", site.ports[1]), "-f"]);
     send.arg(repository("examples/integral/event.xml"));
     site.stdout_of(send);
-    site.bed.wait_within(site_timeout(), "60 jobs and an alert to be analysed", |_| {
+    site.bed.wait_within(site_timeout(), "all alerts to be analysed", |_| {
         site.count_files("results") == 61
     });
 
-    fs::write(site.state().join("archive/one"), "first").expect("data");
+    fs::write(site.state.join("archive/one"), "first").expect("data");
     site.bed.wait("the first data to be copied", |_| site.count_files("backup") == 1);
     let archive = ["integral/archive/backup-store", "integral/archive/mirror"];
     assert_eq!(site.kill(archive[1], &archive), [archive[1]]);
-    fs::write(site.state().join("archive/two"), "second").expect("data");
+    fs::write(site.state.join("archive/two"), "second").expect("data");
     site.bed.wait("what arrived meanwhile to be copied", |_| site.count_files("backup") == 2);
     site.bed.stop();
 }
@@ -115,31 +133,17 @@ fn seconds(since: Instant) -> String {
 }
 
 #[test]
-fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
+fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     let jobs = if is_full_size() { 3000 } else { 60 };
-    let site = Site::up("grid", &["controller", "node", "storage"]);
-    let command = |program: &str, args: &[&str]| {
-        let mut command = Command::new(program);
-        command
-            .env("SLURM_CONF", site.state().join("slurm.conf"))
-            .env("JOB_SECONDS", "0.5")
-            .args(args);
-        command
-    };
-    // Returns `None` if the Slurm controller was too busy to answer.
-    let slurm = |program: &str, args: &[&str]| {
-        let output = command(program, args).output().expect("slurm is there");
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-    };
-    let job = site.state().join("job.sh").display().to_string();
+    let disk = Disk::new();
+    let site = Site::grid(&disk);
     let begin = Instant::now();
-    site.stdout_of(command("sbatch", &[&format!("--array=0-{}", jobs - 1), &job]));
+    for number in 0..jobs {
+        let mut submit = Command::new(repository("examples/grid/submit"));
+        submit.arg(&site.state).arg(number.to_string()).env("JOB_SECONDS", "0.5");
+        site.stdout_of(submit);
+    }
     site.bed.wait_within(site_timeout(), "some jobs to end", |_| site.count_files("out") > 5);
-    // Slurm saves its jobs every five seconds, and forgets them if the controller dies earlier.
-    site.bed.wait("slurm to have saved the jobs", |_| {
-        let saved = fs::read(site.state().join("slurm/state/job_state")).unwrap_or_default();
-        String::from_utf8_lossy(&saved).contains("job.sh")
-    });
     let element =
         ["grid/munge", "grid/computing-element/controller", "grid/computing-element/node"];
     // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and
@@ -159,34 +163,10 @@ fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
             !is_full_size() || site.count_files("out") >= next
         });
     }
-    let before = site.count_files("out");
-    site.bed.wait_within(
-        site_timeout(),
-        "all jobs to have ended, or to be in slurm's books and more of them to end",
-        |_| {
-            let Some(queue) = slurm("squeue", &["-h", "-r", "-o", "%K"]) else { return false };
-            let ended = file_names(&site.state().join("out"));
-            let known: BTreeSet<&str> =
-                ended.iter().map(String::as_str).chain(queue.lines()).collect();
-            let goes_on = !is_full_size() && ended.len() > before && known.len() == jobs;
-            goes_on || ended.len() == jobs
-        },
-    );
-    let lines = |name: &str| fs::read_to_string(site.state().join(name)).unwrap_or_default();
-    let mut runs: BTreeMap<String, usize> = BTreeMap::new();
-    lines("runs").lines().for_each(|job| *runs.entry(job.to_owned()).or_default() += 1);
-    let twice: Vec<&String> =
-        runs.iter().filter(|(_, runs)| **runs > 1).map(|(job, _)| job).collect();
-    site.bed.wait("what was done twice to be named", |_| {
-        let named = lines("twice");
-        twice.iter().all(|job| named.lines().any(|named| named == job.as_str()))
-    });
+    site.bed.wait_within(site_timeout(), "all jobs to end", |_| site.count_files("out") == jobs);
     println!(
-        "grid: {jobs} jobs in {}, controller killed {kills} times, back after {longest:.1} s at most: {} ended, {} done twice \
-         and named",
-        seconds(begin),
-        site.count_files("out"),
-        twice.len()
+        "grid: {jobs} jobs in {}, controller killed {kills} times, back after {longest:.1} s at most",
+        seconds(begin)
     );
     assert_eq!(
         site.kill("grid/storage-element", &[element[0], "grid/storage-element"]),

@@ -4,6 +4,7 @@ pub mod acs;
 pub mod acs_real;
 pub mod acs_units;
 pub mod crashes;
+pub mod disk;
 pub mod examples;
 pub mod hosts;
 pub mod witness;

@@ -5,44 +5,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use tempfile::TempDir;
 
 use crate::support::bed::repository;
-use crate::support::wait::{self, Deadline};
-
-/// Slurm saves its jobs every five seconds. The rest allows for a slow disk and for injecting the
-/// fault.
-const LONGEST_WINDOW: Duration = Duration::from_secs(15);
-
-/// An acknowledged alert, job or file.
-struct Item {
-    name: String,
-    /// The time of sending, in seconds since 1970.
-    sent_at: f64,
-}
-
-/// The time before a crash in which Slurm may have acknowledged jobs without saving them.
-struct Window {
-    /// The position of the first acknowledged job that was not in the saved state.
-    first_unsaved: usize,
-    crashed_at: f64,
-}
-
-impl Window {
-    fn contains(&self, position: usize, job: &Item) -> bool {
-        let ages = 0.0..wait::scaled(LONGEST_WINDOW).as_secs_f64();
-        position >= self.first_unsaved && ages.contains(&(self.crashed_at - job.sent_at))
-    }
-}
+use crate::support::wait::Deadline;
 
 /// A fault, and the items that were acknowledged from the previous recovery until the recovery from
 /// it.
 struct Fault {
     name: String,
     items: Range<usize>,
-    window: Option<Window>,
     /// The seconds from the injection until work was acknowledged again.
     duration: f64,
 }
@@ -95,42 +69,18 @@ impl<'a> Witness<'a> {
     /// Injects a fault while work arrives, and waits until work is acknowledged again.
     pub fn fault(&mut self, name: &str, inject: impl FnOnce(&Witness)) {
         self.wait_for_work();
-        let began = now();
+        let began = Instant::now();
         inject(self);
-        self.record(name, began, None);
-    }
-
-    /// Like [`Witness::fault`], for a fault that keeps the Slurm controller from saving its state.
-    /// `crash` must return at once, because the window ends then. `recover` waits for the site.
-    pub fn slurm_fault(
-        &mut self,
-        name: &str,
-        state: &Path,
-        crash: impl FnOnce(),
-        recover: impl FnOnce(),
-    ) {
-        let last_saved = || {
-            let saved = fs::read(state.join("slurm/state/job_state")).ok()?;
-            let saved = String::from_utf8_lossy(&saved);
-            self.items().iter().rposition(|job| saved.contains(&job.name))
-        };
-        // Without a saved job, the window would excuse everything.
-        self.wait("Slurm to save a new job", || last_saved() >= Some(self.first_new_item()));
-        self.wait_for_work();
-        let first_unsaved = wait::until_some("Slurm's saved state", last_saved) + 1;
-        crash();
-        let crashed_at = now();
-        recover();
-        self.record(name, crashed_at, Some(Window { first_unsaved, crashed_at }));
+        self.record(name, began);
     }
 
     /// Returns the names of the items that [`Witness::judge`] checks.
     pub fn judged_names(&self) -> BTreeSet<String> {
-        self.items().into_iter().take(self.first_new_item()).map(|item| item.name).collect()
+        self.items().into_iter().take(self.first_new_item()).collect()
     }
 
-    /// Waits until `results` has every item that was acknowledged up to the last recovery, except
-    /// for the jobs in a window. Prints the verdict for each new fault.
+    /// Waits until `results` has every item that was acknowledged up to the last recovery.
+    /// Prints the verdict for each new fault.
     pub fn judge(&mut self, results: impl Fn() -> BTreeSet<String>) {
         let items = self.items();
         let deadline = Deadline::long();
@@ -139,28 +89,18 @@ impl<'a> Witness<'a> {
             let mut verdicts = Vec::new();
             let mut lost = Vec::new();
             for fault in &self.faults {
-                let missing = fault.items.clone().filter(|at| !results.contains(&items[*at].name));
-                let (unsaved, others): (Vec<usize>, Vec<usize>) = missing.partition(|at| {
-                    fault.window.as_ref().is_some_and(|w| w.contains(*at, &items[*at]))
-                });
-                let mut verdict = format!(
+                let acknowledged = &items[fault.items.clone()];
+                let missing: Vec<&String> =
+                    acknowledged.iter().filter(|item| !results.contains(*item)).collect();
+                verdicts.push(format!(
                     "{}: {}: over after {:.1} s, {} acknowledged, {} lost",
                     self.site,
                     fault.name,
                     fault.duration,
-                    fault.items.len(),
-                    others.len()
-                );
-                if let Some(window) = &fault.window {
-                    let age =
-                        unsaved.first().map_or(0.0, |at| window.crashed_at - items[*at].sent_at);
-                    verdict += &format!(
-                        ", and {} lost in the last {age:.1} s before the fault",
-                        unsaved.len()
-                    );
-                }
-                verdicts.push(verdict);
-                lost.extend(others.into_iter().map(|at| &items[at].name));
+                    acknowledged.len(),
+                    missing.len()
+                ));
+                lost.extend(missing);
             }
             if lost.is_empty() {
                 println!("{}", verdicts[self.printed..].join("\n"));
@@ -173,13 +113,13 @@ impl<'a> Witness<'a> {
         }
     }
 
-    fn record(&mut self, name: &str, began: f64, window: Option<Window>) {
+    fn record(&mut self, name: &str, began: Instant) {
         let before = self.count();
         self.wait(&format!("work to be acknowledged after: {name}"), || self.count() > before);
-        let duration = now() - began;
+        let duration = began.elapsed().as_secs_f64();
         self.wait_for_work();
         let items = self.first_new_item()..self.count();
-        self.faults.push(Fault { name: name.to_owned(), items, window, duration });
+        self.faults.push(Fault { name: name.to_owned(), items, duration });
     }
 
     /// Returns the position of the first item that belongs to no fault yet.
@@ -187,13 +127,11 @@ impl<'a> Witness<'a> {
         self.faults.last().map_or(0, |fault| fault.items.end)
     }
 
-    fn items(&self) -> Vec<Item> {
+    /// Returns the names of the acknowledged alerts, jobs or files.
+    fn items(&self) -> Vec<String> {
         let log = fs::read_to_string(self.directory().join("acknowledged")).unwrap_or_default();
-        let item = |line: &str| {
-            let (sent_at, name) = line.strip_suffix('\n')?.split_once(' ')?;
-            Some(Item { name: name.to_owned(), sent_at: sent_at.parse().expect("a time") })
-        };
-        log.split_inclusive('\n').filter_map(item).collect()
+        let lines = log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        lines.map(str::to_owned).collect()
     }
 
     fn wait(&self, what: &str, condition: impl Fn() -> bool) {
@@ -222,8 +160,4 @@ pub fn file_names(directory: &Path) -> BTreeSet<String> {
 pub fn analysed_alerts(state: &Path) -> BTreeSet<String> {
     let results = file_names(&state.join("results"));
     results.iter().filter_map(|name| name.rsplit('_').next()).map(str::to_owned).collect()
-}
-
-fn now() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_secs_f64()
 }

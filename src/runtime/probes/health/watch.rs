@@ -814,6 +814,9 @@ mod tests {
                 };
                 let worker = &plan.workers[spec.key.0 as usize];
                 let Some(health) = &worker.health else { continue };
+                if worker.probing().reports_only {
+                    continue;
+                }
 
                 // The siblings that restart too are stopped first, and may be waiting for the hung
                 // service.
