@@ -89,13 +89,21 @@ fn output_and_events_are_found_by_path_and_have_catalog_entries() {
 }
 
 #[test]
-fn logs_searches_the_journal_for_lines_that_are_no_longer_in_memory() {
+fn logs_and_the_web_console_search_the_journal_for_lines_that_are_no_longer_in_memory() {
     let bed = up("seq 1500; exec sleep 1000");
     bed.wait("journalctl -o cat SYSLOG_IDENTIFIER=t/a | grep -qx 1500");
     let lines = bed.sh("woodward logs --since 1h t/a");
     let numbers: Vec<u32> =
         lines.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
     assert_eq!(numbers, (1..=1500).collect::<Vec<_>>());
+
+    bed.sh("echo word | woodward web --add-user ana --role viewer; systemctl start woodward-web");
+    let found = bed.sh("curl -sSf -u ana:word 'http://127.0.0.1:8470/logs?path=t/a&n=2000'");
+    let found: Value = serde_json::from_str(&found).expect("the result is JSON");
+    let lines = found["lines"].as_array().expect("it has lines");
+    let in_console: Vec<u32> =
+        lines.iter().filter_map(|line| field(line, "text").parse().ok()).collect();
+    assert_eq!(in_console, numbers, "{}", found["warnings"]);
     bed.sh("systemctl stop woodward");
 }
 

@@ -26,6 +26,13 @@ pub fn run_scenario(what: &str, console: &Console, args: &[&str]) {
     assert!(out.status.success(), "{what}: {}", String::from_utf8_lossy(&out.stderr));
 }
 
+/// Like [`run_scenario`], on the screen `wide` or `phone`.
+pub(super) fn run_on_screen(screen: &str, what: &str, console: &Console, args: &[&str]) {
+    let out = browser(what, console, args).env("SCREEN", screen).output();
+    let out = out.expect("node can be started");
+    assert!(out.status.success(), "{what}: {}", String::from_utf8_lossy(&out.stderr));
+}
+
 #[test]
 fn a_click_restarts_a_child_and_the_page_updates() {
     let bed = Bed::up(TREE);

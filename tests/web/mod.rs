@@ -7,6 +7,7 @@ mod conventions;
 mod history;
 mod metrics;
 mod proxy;
+mod screens;
 mod sessions;
 
 use std::io::{BufRead, BufReader, Read, Write};

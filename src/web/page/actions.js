@@ -11,7 +11,7 @@ import { button, problemText } from "./widgets.js";
 /** @typedef {"start" | "stop" | "restart" | "reload" | "signal" | "hold" | "release"} Action */
 /** @typedef {{ awaited: string[], cut: string[] }} Work */
 /** @typedef {{ stop: { stops: string[], stays_up: string[], work?: Work },
- *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[], work?: Work, work_with_only?: Work },
+ *   restart: { siblings: string[], with_only?: string[], restarts: string[], starts?: string[], stops: string[], work?: Work, work_with_only?: Work },
  *   crash?: { restarts: string[], stops: string[] } }} Impact */
 /** @typedef {{ path: string, actions: Action[], undo: Partial<Record<Action, Action>>, job: boolean }} Offer */
 
@@ -148,9 +148,11 @@ function describeEffects(action, targets, impacts, only) {
   if (action === "restart") {
     const restarts = impacts.flatMap((impact) => impact.restart.restarts);
     const followers = impacts.flatMap((impact) => impact.restart.with_only ?? []);
-    const others = restarts.filter((path) => !isTarget(path) && (!only || followers.some((follower) => isWithin(path, follower))));
+    const isReached = (/** @type {string} */ path) => !only || isTarget(path) || followers.some((follower) => isWithin(path, follower));
+    const others = restarts.filter((path) => !isTarget(path) && isReached(path));
+    const starts = impacts.flatMap((impact) => impact.restart.starts ?? []).filter(isReached);
     const stops = impacts.flatMap((impact) => impact.restart.stops.filter((path) => !only || impact.stop.stops.includes(path)));
-    return [pathList("Restarts", restarts.filter(isTarget)), pathList("Also stops and restarts", others, "notable"),
+    return [pathList("Restarts", restarts.filter(isTarget)), pathList("Starts", starts), pathList("Also stops and restarts", others, "notable"),
       pathList("Also stops, and does not start again", stops, "severe"), others.length + stops.length === 0 && note("Nothing else stops."),
       ...describeWork(impacts.map(({ restart }) => (only ? restart.work_with_only : restart.work))),
       pathList("Stays stopped, as an operator has decided", stoppedBelow(targets))];

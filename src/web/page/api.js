@@ -223,7 +223,7 @@ export async function command(name, query, onStep = () => {}) {
  * @param {string} endpoint
  * @param {Query} query
  * @param {Record<string, (data: any) => void>} handlers
- * @param {(isRefused: boolean, lastHeard: number) => void} onError
+ * @param {(isRefused: boolean, lastHeard: number, error: unknown) => void} onError `error` is undefined if the stream has ended normally
  */
 export function subscribe(endpoint, query, handlers, onError) {
   const lifetime = new AbortController();
@@ -245,7 +245,7 @@ export function subscribe(endpoint, query, handlers, onError) {
         queries = new AbortController();
       }
       const isRefused = error instanceof ApiError && [401, 403].includes(error.status);
-      onError(isRefused, lastHeard);
+      onError(isRefused, lastHeard, error);
       if (isRefused) return;
       await new Promise((resolve) => window.setTimeout(resolve, RETRY_DELAY));
     }

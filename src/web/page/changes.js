@@ -170,7 +170,7 @@ export function changesView(signal, onLoad) {
   function renderDaemon({ trees, forecasts, problem, revisions = [] }) {
     const [name, tree] = [trees.join(", "), trees[0]];
     const hasChanges = affectedPaths(forecasts).length > 0;
-    const content = problem ? [problemText(problem), el("p", {}, "Nothing was changed. All services keep running.")]
+    const content = problem ? [problemText(problem), el("p", {}, "Nothing was changed, and no service was stopped or started.")]
       : hasChanges ? renderForecasts(forecasts) : [el("p", {}, "The running tree matches its file.")];
     const buttons = !hasRole("admin") ? hasChanges && el("p", { class: "muted" }, "Applying changes requires the admin role.")
       : tree && el("div", { class: "actions" },

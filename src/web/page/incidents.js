@@ -2,21 +2,24 @@
 
 import { get, toProblem } from "./api.js";
 import { el, poll, put, reconcile, redraw, setText, styled, throttled } from "./dom.js";
-import { date, dateTime, DAY, duration, HOUR, MINUTE, plural, time, viewLink } from "./format.js";
-import { now, on, status } from "./status.js";
+import { date, dateTime, DAY, duration, HOUR, isWithin, localTimes, MINUTE, plural, time, viewLink } from "./format.js";
+import { now, on } from "./status.js";
 import { conditionPill, outputLines, problemText, segmented, serviceLink } from "./widgets.js";
 
 /**
  * @typedef {{ id: string, kind: string, path: string, cause: string, began: number, ended: number | null,
  *   duration_ms: number, outcome: string, failures: number, affected: string[], affected_count: number,
  *   planned?: boolean, down: string[], escalations: { at: number, path: string, text: string }[],
- *   actions: { at: number, by: string, action: string, path: string, text: string | null }[],
+ *   actions: { at: number, by: string, action: string, path: string, limit?: string, text: string | null }[],
  *   lines: import("./api.js").Line[] }} Incident
  * @typedef {{ since: number, until: number, left_out: number, incidents: Incident[] }} Incidents
  */
 
-/** @type {[string, number][]} */
-const PERIODS = [["1 hour", HOUR], ["12 hours", 12 * HOUR], ["24 hours", DAY], ["7 days", 7 * DAY], ["30 days", 30 * DAY]];
+/** The periods, each with its label, its name in the URL and its length in ms. @type {[string, string, number][]} */
+const PERIODS = [["1 hour", "1h", HOUR], ["12 hours", "12h", 12 * HOUR], ["24 hours", "24h", DAY], ["7 days", "7d", 7 * DAY], ["30 days", "30d", 30 * DAY]];
+const DEFAULT_PERIOD = PERIODS[2];
+/** The number of events that are listed from each end of a long incident. */
+const EVENTS_PER_END = 10;
 /** The possible distances between the ticks of the time axis, in ms. */
 const TICK_STEPS = [10_000, 30_000, ...[1, 2, 5, 10, 30].map((n) => n * MINUTE), ...[1, 2, 3, 6, 12].map((n) => n * HOUR), DAY, 2 * DAY, 7 * DAY];
 /** The number of lanes in the timeline. Further services share one more lane. */
@@ -27,7 +30,7 @@ const MAX_DOWNTIMES = 500;
 const RECENT = 5;
 /** The number of incidents in the full list. */
 const MAX_LISTED = 500;
-/** The number of incidents that are requested for a list that the page filters. A daemon allows no more. */
+/** The number of incidents that are requested, so that the page can filter and count them. A daemon allows no more. */
 const MAX_REQUESTED = 10_000;
 
 /** Returns the colour of an incident, as the name of a condition. @param {Incident} incident */
@@ -36,13 +39,6 @@ const severity = (incident) => (incident.kind === "operator" ? "planned" : incid
 /** @param {Incident} incident */
 const headline = (incident) => `${incident.path || "Host"}: ${incident.cause}`;
 
-/**
- * Returns whether an incident has ended although its service has a problem, as between two crashes of a loop.
- *
- * @param {Incident} incident
- */
-const isUnstable = ({ outcome, path }) => outcome === "recovered" && ["degraded", "failed"].includes(status.rows.get(path)?.condition ?? "");
-
 /** @param {Incident} incident */
 function renderSummary(incident) {
   const { began, kind, outcome, failures, affected_count: affected } = incident;
@@ -50,7 +46,6 @@ function renderSummary(incident) {
   const pill = kind === "operator" ? conditionPill("planned", "manual")
     // Such an incident is a single event, such as a failed migration, and "done" would read as a success.
     : outcome === "done" ? conditionPill("stopped", "event")
-    : isUnstable(incident) ? conditionPill("degraded", "unstable")
     : conditionPill(outcome === "open" ? "failed" : outcome === "recovered" ? "healthy" : "stopped", outcome.replaceAll("_", " "));
   return el("summary", {}, el("time", {}, dateTime(began)), el("span", { class: "outcome" }, pill),
     el("span", { class: "cause" }, el("strong", {}, incident.path || "Host"), `: ${incident.cause}`),
@@ -58,12 +53,44 @@ function renderSummary(incident) {
     el("span", { class: "lasted" }, incident.duration_ms > 0 && duration(incident.duration_ms)));
 }
 
-/** @param {Incident} incident */
-function renderDetails({ path, began, ended, affected, affected_count: count, down, escalations, actions, lines }) {
+/**
+ * @param {number} at
+ * @param {string} text
+ */
+const step = (at, text) => el("div", {}, el("time", {}, dateTime(at)), ` ${text}`);
+
+/**
+ * Loads what happened to the service at which an incident began. The service's own page explains only its latest change.
+ *
+ * @param {Incident} incident
+ */
+async function loadEvents({ path, began, ended }) {
+  /** @type {import("./api.js").TreeEvent[]} */
+  let events;
+  try {
+    // A service that has been removed is known only to the history of its tree.
+    events = await get("/v1/events", { path, since: began }).catch(() => get("/v1/events", { path: path.split("/")[0], since: began }));
+  } catch (error) {
+    return [problemText(toProblem(error))];
+  }
+
+  const own = events.filter((event) => isWithin(event.path, path) && event.at <= (ended ?? Infinity) && !event.kind.startsWith("report_"));
+  const describe = (/** @type {import("./api.js").TreeEvent} */ event) => step(event.at, `${event.path === path ? "" : `${event.path}: `}${localTimes(event.text)}`);
+  const omitted = own.length - 2 * EVENTS_PER_END;
+  if (own.length === 0) return ["The history has no events of that time."];
+  if (omitted <= 1) return own.map(describe);
+  return [...own.slice(0, EVENTS_PER_END).map(describe), el("div", { class: "muted" }, `${plural(omitted, "event")} in the middle are not listed.`),
+    ...own.slice(-EVENTS_PER_END).map(describe)];
+}
+
+/**
+ * @param {Incident} incident
+ * @param {HTMLElement} events the place for the result of `loadEvents`
+ */
+function renderDetails({ path, began, ended, affected, affected_count: count, down, escalations, actions, lines }, events) {
   const field = (/** @type {string} */ name, /** @type {import("./dom.js").Child[]} */ content) =>
     (content.length > 0 ? [el("dt", {}, name), el("dd", {}, content)] : []);
   const links = (/** @type {string[]} */ paths) => paths.flatMap((other, index) => [index > 0 && ", ", serviceLink(other)]);
-  const step = (/** @type {number} */ at, /** @type {string} */ text) => el("div", {}, el("time", {}, dateTime(at)), ` ${text}`);
   const logs = viewLink("logs", { path: [path, ...affected.slice(0, 20)].join(","), since: began - MINUTE, until: ended ? ended + 10_000 : undefined });
   return el("div", { class: "incident-body" },
     el("dl", {},
@@ -71,7 +98,8 @@ function renderDetails({ path, began, ended, affected, affected_count: count, do
       field("Also affected", [...links(affected), ...(count > affected.length ? [` and ${count - affected.length} more`] : [])]),
       field("Still down", links(down)),
       field("Escalation", escalations.map((one) => step(one.at, `${one.path}: ${one.text}`))),
-      field("Operators", actions.map((one) => step(one.at, `${one.by}: ${one.action} ${one.path}${one.text ? ` “${one.text}”` : ""}`))),
+      field("Operators", actions.map((one) => step(one.at, `${one.by}: ${one.action} ${one.path}${one.limit ? ` ${one.limit}` : ""}${one.text ? ` “${one.text}”` : ""}`))),
+      field("Timeline", path ? [events] : []),
       field("Last output", lines.length > 0 ? [outputLines(lines)] : [])),
     path && el("p", { class: "links" }, serviceLink(path, `Open ${path}`), el("a", { href: logs }, "Logs at that time")));
 }
@@ -88,10 +116,41 @@ function mostUrgent(incidents, count) {
   return incidents.filter((incident) => kept.has(incident));
 }
 
+/** Creates one entry of the list. Its events are loaded only while it is expanded. */
+function incidentItem() {
+  const events = el("div", { class: "incident-events" }, "Loading …");
+  const element = el("details", { class: "incident", ontoggle: showEvents });
+  /** @type {Incident | null} */
+  let shown = null;
+  let rendered = "";
+
+  async function showEvents() {
+    const incident = shown;
+    if (!element.open || !incident?.path) return;
+    const loaded = await loadEvents(incident);
+    if (incident === shown) put(events, loaded);
+  }
+
+  return {
+    element,
+    /** @param {Incident} incident */
+    show(incident) {
+      const key = JSON.stringify({ ...incident, duration_ms: 0 });
+      if (key !== rendered) {
+        [shown, rendered] = [incident, key];
+        redraw(element, () => put(element, renderSummary(incident), renderDetails(incident, events)));
+        void showEvents();
+      } else if (incident.ended === null) {
+        setText(element.querySelector(".lasted") ?? el("i"), duration(incident.duration_ms));
+      }
+    },
+  };
+}
+
 /** Creates a list that is updated in place, so that expanded incidents stay expanded. */
 function incidentList() {
   const element = el("div", { class: "incident-list" });
-  /** @type {Map<string, { element: HTMLDetailsElement, rendered: string }>} */
+  /** @type {Map<string, ReturnType<typeof incidentItem>>} */
   let items = new Map();
   return {
     element,
@@ -99,11 +158,9 @@ function incidentList() {
     show(incidents) {
       items = new Map(incidents.toReversed().map((incident) => {
         const key = incident.id + incident.path;
-        const item = items.get(key) ?? { element: el("details", { class: "incident" }), rendered: "" };
-        const rendered = JSON.stringify({ ...incident, duration_ms: 0, isUnstable: isUnstable(incident) });
-        if (item.rendered !== rendered) redraw(item.element, () => put(item.element, renderSummary(incident), renderDetails(incident)));
-        else if (incident.ended === null) setText(item.element.querySelector(".lasted") ?? el("i"), duration(incident.duration_ms));
-        return [key, { element: item.element, rendered }];
+        const item = items.get(key) ?? incidentItem();
+        item.show(incident);
+        return [key, item];
       }));
       reconcile(element, [...items.values()].map((item) => item.element));
     },
@@ -153,12 +210,12 @@ function renderTimeline(incidents, since, downtimes, onChoose) {
   const until = now();
   const start = Math.max(since, until - Math.max(MINUTE, (until - incidents[0].began) * 1.05));
   const position = (/** @type {number} */ at) => Math.min(100, Math.max(0, ((at - start) / (until - start)) * 100));
-  const step = TICK_STEPS.find((ms) => (until - start) / ms <= (window.innerWidth < 800 ? 3 : 9)) ?? 14 * DAY;
+  const tick = TICK_STEPS.find((ms) => (until - start) / ms <= (window.innerWidth < 800 ? 3 : 9)) ?? 14 * DAY;
   const zone = new Date(start).getTimezoneOffset() * MINUTE;
   const ticks = [];
-  for (let at = Math.ceil((start - zone) / step) * step + zone; position(at) < 98; at += step) ticks.push(at);
+  for (let at = Math.ceil((start - zone) / tick) * tick + zone; position(at) < 98; at += tick) ticks.push(at);
   const label = (/** @type {number} */ at) =>
-    (step >= DAY || time(at) === time(new Date(at).setHours(0, 0, 0, 0)) ? date(at) : step < MINUTE ? time(at) : time(at).slice(0, 5));
+    (tick >= DAY || time(at) === time(new Date(at).setHours(0, 0, 0, 0)) ? date(at) : tick < MINUTE ? time(at) : time(at).slice(0, 5));
   const named = lanesOf(incidents);
   const place = (/** @type {HTMLElement} */ bar, /** @type {Pick<Incident, "began" | "ended">} */ { began, ended }) =>
     styled(bar, { left: `min(${position(began)}%, 100% - 6px)`, width: `${position(ended ?? until) - position(began)}%` });
@@ -231,8 +288,9 @@ export function recentIncidents(signal, isWanted) {
  */
 export function incidentsView(signal, parameters) {
   const path = parameters.get("path") ?? "";
-  let [period, onlyFailures, request] = [DAY, false, 0];
-  let answered = 0;
+  let period = PERIODS.find(([, name]) => name === parameters.get("period")) ?? DEFAULT_PERIOD;
+  let onlyFailures = parameters.get("show") === "problems";
+  let [request, answered] = [0, 0];
   const list = incidentList();
   const summary = el("p", { class: "lead" }, "Loading …");
   const error = el("div");
@@ -242,8 +300,8 @@ export function incidentsView(signal, parameters) {
   async function load() {
     const own = ++request;
     try {
-      const n = onlyFailures ? MAX_REQUESTED : MAX_LISTED;
-      const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - period, n }));
+      const [, , length] = period;
+      const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - length, n: MAX_REQUESTED }));
       const failures = found.incidents.filter((incident) => incident.kind !== "operator");
       const matching = onlyFailures ? failures : found.incidents;
       const shown = mostUrgent(matching, MAX_LISTED);
@@ -254,7 +312,7 @@ export function incidentsView(signal, parameters) {
       answered = own;
 
       const open = failures.filter((incident) => incident.ended === null).length;
-      put(summary, `${plural(failures.length, "incident")}${open > 0 ? `, ${open} still open,` : ""} and `,
+      put(summary, found.left_out > 0 && "At least ", `${plural(failures.length, "incident")}${open > 0 ? `, ${open} still open,` : ""} and `,
         `${plural(found.incidents.length - failures.length, "manual action")}.`,
         unlisted > 0 && ` Another ${unlisted} are not listed; choose a shorter period or one service.`);
       put(error);
@@ -262,18 +320,26 @@ export function incidentsView(signal, parameters) {
       timeline.hidden = listCard.hidden = shown.length === 0;
       if (shown.length > 0) redraw(timeline, () => put(timeline, renderTimeline(shown, found.since, downtimes, list.reveal)));
     } catch (failure) {
+      if (own < answered) return;
+      // The list would otherwise pass for the result of this request.
+      timeline.hidden = listCard.hidden = true;
       put(summary);
       put(error, problemText(toProblem(failure)));
     }
   }
 
-  const periods = segmented("Period", PERIODS, period, (value) => {
-    period = value;
+  function changeFilter() {
+    history.replaceState(null, "", viewLink("incidents", { path, period: period === DEFAULT_PERIOD ? "" : period[1], show: onlyFailures ? "problems" : "" }));
     void load();
+  }
+
+  const periods = segmented("Period", PERIODS.map((one) => [one[0], one]), period, (value) => {
+    period = value;
+    changeFilter();
   });
   const kinds = segmented("Kind", [["All", false], ["Problems only", true]], onlyFailures, (value) => {
     onlyFailures = value;
-    void load();
+    changeFilter();
   });
   keepCurrent(load, signal);
   return {

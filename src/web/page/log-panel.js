@@ -54,6 +54,8 @@ function highlightFor(grep) {
  */
 export function logPanel(paths, signal, initial = {}, onFilterChange = () => {}) {
   let filter = initial;
+  /** The filter whose lines are shown. @type {LogFilter | null} */
+  let shownFilter = null;
   /** @type {Entry[]} */
   let entries = [];
   /** The rendered entries are those from `first` up to `end`. */
@@ -129,17 +131,32 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
       lines: append,
       problem(/** @type {import("./api.js").Problem} */ problem) {
         // Repeating an invalid request is useless, but a missing daemon may come back.
-        if (problem.code === 64) {
-          unsubscribe();
-          showFailedSearch(problem);
-        } else {
-          put(error, problemText(problem));
-        }
+        if (problem.code !== 64) return showInterruption(problem);
+        unsubscribe();
+        showFailedSearch(problem);
       },
-    }, () => {
+    }, (_isRefused, _lastHeard, failure) => {
       isConnected = false;
-      showState();
+      if (failure) showInterruption({ ...toProblem(failure), hint: "The page keeps trying." });
+      else showState();
     });
+  }
+
+  /**
+   * Reports why no new lines arrive. The lines so far stay if they belong to this search.
+   *
+   * @param {import("./api.js").Problem} problem
+   */
+  function showInterruption(problem) {
+    if (shownFilter !== filter) return showFailedSearch(problem);
+    showProblemOnce(problem);
+    showState();
+  }
+
+  /** Each retry reports the problem again, and a screen reader would repeat it. @param {import("./api.js").Problem} problem */
+  function showProblemOnce(problem) {
+    const text = problemText(problem);
+    if (error.textContent !== text.textContent) put(error, text);
   }
 
   /**
@@ -165,10 +182,9 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
    * @param {import("./api.js").Problem} problem
    */
   function showFailedSearch(problem) {
-    replace({ lines: [], more: false, warnings: [], stored: [], live: true });
+    [entries, shownFilter, hasEarlier, hasFailed] = [[], null, false, true];
     put(warnings);
-    put(error, problemText(problem));
-    hasFailed = true;
+    showProblemOnce(problem);
     showEnd();
   }
 
@@ -194,6 +210,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
   /** @param {SearchResult} result */
   function replace(result) {
     [hasEarlier, hasFailed, stored, isHistory, isConnected] = [result.more, false, result.stored, !result.live, true];
+    shownFilter = filter;
     highlight = highlightFor(filter.grep ?? "");
     put(error);
     put(warnings, result.warnings.map((text) => el("p", {}, text)), result.lines.length === 0 && el("p", { class: "no-lines" }, "No lines."));

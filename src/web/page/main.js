@@ -228,7 +228,8 @@ document.addEventListener("keydown", (event) => {
 });
 
 byId("help").addEventListener("click", showKeys);
-byId("log-out").addEventListener("click", () => logOut().catch(() => {}).then(start));
+byId("log-out").addEventListener("click", () => logOut().then(start, (error) =>
+  inform("You are still logged in", problemText({ hint: "Try again when the console answers.", ...toProblem(error) }))));
 // Opening the printed link in a tab that already shows the page only changes the fragment.
 window.addEventListener("hashchange", () => (location.hash.startsWith("#key=") ? void start() : view && route()));
 on("change", renderFrame);

@@ -35,30 +35,61 @@ const SLOT_ORDER = "-up?d";
 const POINTING_TIME = 30_000;
 
 /**
- * Keeps the heights of `above` and of the rows while the user points at `table`, so that a click cannot land on
- * another row.
+ * Returns the place above the table for `cards`. While the user points at `table`, that place and the rows keep their
+ * heights, so that a click cannot land on another row. If a new problem then does not fit, the cards float over the
+ * half of the window that the pointer is not in.
  *
- * @param {HTMLElement} above
+ * @param {HTMLElement} cards
  * @param {HTMLElement} table
+ * @param {AbortSignal} signal
  */
-function holdStillWhilePointing(above, table) {
-  let timer = 0;
+function holdStillWhilePointing(cards, table, signal) {
+  const above = el("div", { class: "above-table" }, cards);
+  let [timer, isPointerHigh] = [0, false];
   /** @type {HTMLElement[]} */
   let held = [];
-  const release = () => {
+  /** The problems that were listed when the heights were taken. @type {string[]} */
+  let known = [];
+  const listed = () => [.../** @type {NodeListOf<HTMLElement>} */ (cards.querySelectorAll("[data-problem]"))];
+  const keyOf = (/** @type {HTMLElement} */ { dataset }) => `${dataset.problem} ${dataset.root}`;
+
+  function release() {
     for (const element of held) element.style.removeProperty("height");
     held = [];
-  };
-  table.addEventListener("pointerleave", release);
-  table.addEventListener("pointermove", () => {
+    delete cards.dataset.floats;
+  }
+
+  /** @param {PointerEvent} event */
+  function onLeave({ relatedTarget: next }) {
+    // Floating cards must not jump away from a user who reaches for their buttons.
+    const stays = next instanceof Node && (table.contains(next) || (cards.dataset.floats && cards.contains(next)));
+    if (!stays) release();
+  }
+
+  function revealNewProblem() {
+    const added = held.length > 0 && listed().find((problem) => !known.includes(keyOf(problem)));
+    if (!added) return;
+    known = listed().map(keyOf);
+    if (above.scrollHeight > above.clientHeight + 1) cards.dataset.floats ??= isPointerHigh ? "bottom" : "top";
+    if (cards.dataset.floats) cards.scrollTop = added.offsetTop;
+  }
+
+  for (const part of [table, cards]) part.addEventListener("pointerleave", onLeave);
+  cards.addEventListener("pointerenter", () => window.clearTimeout(timer));
+  table.addEventListener("pointermove", ({ clientY }) => {
     if (held.length === 0) {
       held = [above, .../** @type {NodeListOf<HTMLElement>} */ (table.querySelectorAll("td.condition > div"))];
       const heights = held.map((element) => element.getBoundingClientRect().height);
       for (const [index, element] of held.entries()) element.style.height = `${heights[index]}px`;
+      known = listed().map(keyOf);
     }
+    isPointerHigh = clientY < window.innerHeight / 2;
     window.clearTimeout(timer);
     timer = window.setTimeout(release, POINTING_TIME);
   });
+  // The cards have subscribed earlier, so they have been drawn by then.
+  on("change", revealNewProblem, signal);
+  return above;
 }
 
 /** The supervisors that the user has expanded or collapsed, which outlives the view. @type {Map<string, boolean>} */
@@ -183,8 +214,8 @@ export function overviewView(signal, parameters) {
   const legend = [["up", "up"], ["down", "down"], ["planned", "stopped on purpose"], ["absent", "no data"]]
     .map(([colour, text]) => el("span", {}, styled(el("i"), { background: `var(--${colour})` }), text));
   const isOfHost = (/** @type {{ tree: string }} */ { tree }) => !host || hostOf(tree) === host;
-  const aboveTable = el("div", { class: "above-table" }, problemList(signal, isOfHost), waitList(signal, (tree) => isOfHost({ tree })));
-  holdStillWhilePointing(aboveTable, body);
+  const cards = el("div", {}, problemList(signal, isOfHost), waitList(signal, (tree) => isOfHost({ tree })));
+  const aboveTable = holdStillWhilePointing(cards, body, signal);
   const element = el("div", { class: "overview" },
     host && el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "All hosts"), " / ", host),
     el("div", { class: "heading" }, title, search),
@@ -435,8 +466,11 @@ export function overviewView(signal, parameters) {
   }, signal);
   void poll(loadStrips, 5 * MINUTE, signal);
   // The daemon reads its whole history for the strips, so a crash loop must not reload them constantly.
-  on("event", throttled(loadStrips, 15_000), signal);
-  on("resync", throttled(() => document.hidden || loadStrips(), 15_000), signal);
+  const reloadStrips = throttled(() => document.hidden || loadStrips(), 15_000);
+  on("event", reloadStrips, signal);
+  on("resync", reloadStrips, signal);
+  // During an outage, the availability falls without any event.
+  on("change", () => !status.outage && [...status.rows.values()].some((row) => PROBLEMS.includes(row.condition)) && reloadStrips(), signal);
   on("change", render, signal);
   render();
   return { element, title: host, onKey };

@@ -12,7 +12,6 @@ import { button, conditionPill, outputLines, runbookLink, serviceLink } from "./
 /** @typedef {import("./api.js").OpenProblem} OpenProblem */
 /** @typedef {import("./api.js").Silence} Silence */
 
-const SILENCE_TIMES = [["30m", "30 minutes"], ["2h", "2 hours"], ["8h", "8 hours"], ["1d", "1 day"], ["7d", "7 days"]];
 const DEFAULT_SILENCE = "2h";
 /** The number of problems that are shown before a click, and the number of affected paths that are named. */
 const FIRST_PROBLEMS = 5;
@@ -43,13 +42,14 @@ const canAct = ({ tree }) => hasRole("operator") && !status.outage && !isFromHis
  */
 export function silenceButton(target, label = "Silence", attributes = {}) {
   const open = () => {
-    const options = SILENCE_TIMES.map(([value, text]) => el("option", { value, selected: value === DEFAULT_SILENCE }, text));
+    const field = el("input", { name: "for", value: DEFAULT_SILENCE, required: true, autocomplete: "off", autocapitalize: "none" });
     confirm({
-      title: `Silence ${subjectOf(target)}`, button: "Silence", fields: [{ label: "Duration", field: el("select", { name: "for" }, options) }],
+      title: `Silence ${subjectOf(target)}`, button: "Silence", fields: [{ label: "Duration, such as 45m, 1h30m or 7d", field }],
       details: [el("p", { class: "muted" }, "No alerts are sent for the problems that begin here, unless they spread further. They stay on this page, and supervision does not change. ",
         "Problems that are still open at the end are announced. If this path has an open problem, the silence also ends when that is resolved.")],
-      run: (values) => send("silence", target, values),
+      run: (values) => send("silence", target, { for: DEFAULT_SILENCE, ...values }),
     });
+    field.select();
   };
   return canAct(target) && button(label, open, attributes);
 }
@@ -114,8 +114,8 @@ function renderProblem(problem, explained) {
     conditionPill(tone, severity),
     el("div", {},
       el("p", {}, el("strong", {}, host && `${host}: `, linkTo(path, problem.summary)), " ",
-        el("span", { class: "muted" }, el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
-          problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, recovering && " · recovering")),
+        el("span", { class: "muted" }, "· ", el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
+          problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`)),
       // The cause and the consequences of a problem that is recovering no longer apply.
       !recovering && el("p", {}, describeCause(problem)),
       !recovering && lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
@@ -154,7 +154,7 @@ export function problemList(signal, isWanted, explained = "") {
   }
 
   function showAges() {
-    for (const age of element.querySelectorAll("time")) setText(age, `for ${duration(Math.max(1, Math.round((now() - Number(age.dataset.since)) / 1000)) * 1000)}`);
+    for (const age of element.querySelectorAll("time")) setText(age, `the problem is ${duration(Math.max(1, Math.round((now() - Number(age.dataset.since)) / 1000)) * 1000)} old`);
   }
 
   function render() {

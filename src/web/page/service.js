@@ -4,12 +4,12 @@ import { handleActionKey, trackActions } from "./actions.js";
 import { command, get, hasRole, toProblem } from "./api.js";
 import { availabilityBar, resourceCharts } from "./charts.js";
 import { confirm } from "./dialog.js";
-import { el, put, redraw, throttled } from "./dom.js";
+import { el, poll, put, redraw, throttled } from "./dom.js";
 import { budgetOf } from "./escalation.js";
-import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localTimes, plural, shellQuote, time, viewLink } from "./format.js";
+import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localTimes, MINUTE, plural, shellQuote, time, viewLink } from "./format.js";
 import { logPanel } from "./log-panel.js";
 import { problemList, silenceButton } from "./problems.js";
-import { describe, now, on, status } from "./status.js";
+import { describe, isFromHistory, now, on, status } from "./status.js";
 import { waitList } from "./waits.js";
 import { askWhy, howToStart } from "./why.js";
 import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, runbookLink, segmented, serviceLink } from "./widgets.js";
@@ -48,6 +48,8 @@ export function serviceView(signal, path) {
   /** @type {Details | null} */
   let details = null;
   let period = DAY;
+  /** @type {import("./charts.js").Stretch[] | null} */
+  let stretches = null;
   // On a phone, the log should start on the first screen.
   const isWide = window.innerWidth > 900;
 
@@ -166,19 +168,31 @@ export function serviceView(signal, path) {
 
   async function loadAvailability() {
     if (signal.aborted) return;
-    const until = Math.round(now());
-    const since = until - period;
+    const asked = period;
     try {
-      const stretches = /** @type {import("./charts.js").Stretch[]} */ (await get("/v1/stretches", { path, since }));
-      const having = (/** @type {string} */ condition) => stretches.filter((stretch) => stretch.condition === condition);
-      const [up, down] = ["up", "down"].map((condition) => having(condition).reduce((sum, stretch) => sum + stretch.until - stretch.from, 0));
-      // The bar starts at the first recorded time.
-      const start = Math.max(since, stretches.find((stretch) => stretch.condition !== "absent")?.from ?? since);
-      const text = up + down === 0 ? "No uptime was recorded." : `${availability(up / (up + down))} up, ${plural(having("down").length, "outage")}`;
-      put(uptime, availabilityBar(stretches, start, Math.max(until, stretches.at(-1)?.until ?? 0)), el("p", {}, text));
+      const found = /** @type {import("./charts.js").Stretch[]} */ (await get("/v1/stretches", { path, since: Math.round(now()) - period }));
+      if (asked !== period) return;
+      stretches = found;
+      renderAvailability();
     } catch (error) {
+      stretches = null;
       put(uptime, el("p", { class: "muted" }, toProblem(error).error));
     }
+  }
+
+  // A change of condition loads the stretches again, so until then the last one continues.
+  function renderAvailability() {
+    if (!stretches) return;
+    const last = stretches.at(-1);
+    if (last && !status.outage && status.rows.has(path) && !isFromHistory(path)) last.until = Math.max(last.until, Math.round(now()));
+
+    const having = (/** @type {string} */ condition) => (stretches ?? []).filter((stretch) => stretch.condition === condition);
+    const [up, down] = ["up", "down"].map((condition) => having(condition).reduce((sum, stretch) => sum + stretch.until - stretch.from, 0));
+    const until = Math.max(Math.round(now()), last?.until ?? 0);
+    // The bar starts at the first recorded time.
+    const start = Math.max(until - period, stretches.find((stretch) => stretch.condition !== "absent")?.from ?? 0);
+    const text = up + down === 0 ? "No uptime was recorded." : `${availability(up / (up + down))} up, ${plural(having("down").length, "outage")}`;
+    put(uptime, availabilityBar(stretches, start, until), el("p", {}, text));
   }
 
   const [reloadDetails, reloadAvailability] = [throttled(loadDetails, 250), throttled(loadAvailability, 3000)];
@@ -187,11 +201,13 @@ export function serviceView(signal, path) {
     reloadAvailability();
   };
   on("change", renderStatus, signal);
+  // Drawing the bar again would close the tooltip that the user is reading.
+  on("change", () => uptime.querySelector("[title]:hover") || renderAvailability(), signal);
   on("resync", reload, signal);
   on("event", (event) => isWithin(event.path, path) && reload(), signal);
   on("samples", charts.add, signal);
   renderStatus();
   void loadDetails();
-  void loadAvailability();
+  void poll(loadAvailability, MINUTE, signal);
   return { element, title: path, onKey: (key) => log.onKey(key) || handleActionKey(key, [path], loadDetails) };
 }

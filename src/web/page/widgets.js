@@ -35,8 +35,10 @@ export function runbookLink(href) {
 }
 
 /** Renders how much of a restart limit is used. @param {import("./api.js").Budget & { isUsedUp?: boolean }} budget */
-export function budgetGauge({ used, intensity, period, isUsedUp }) {
-  const fraction = isUsedUp ? 1 : intensity === 0 ? Math.min(used, 1) : Math.min(1, used / intensity);
+export function budgetGauge({ used: crashes, intensity, period, isUsedUp }) {
+  // The crash that exceeds the limit is counted, but is not followed by a restart.
+  const used = Math.min(crashes, intensity);
+  const fraction = isUsedUp || crashes > intensity ? 1 : used / Math.max(1, intensity);
   const level = fraction >= 1 ? "failed" : fraction >= 0.5 ? "degraded" : "healthy";
   const window = duration(period * 1000);
   const bar = el("span", { class: `gauge condition-${level}`, "aria-hidden": true });

@@ -5,49 +5,20 @@
 // ```
 //
 // Some scenarios run the program that PROGRAM names. With PAGE_FROM_CHECKOUT=1, the page's files come from this
-// checkout, so that the program need not be rebuilt.
+// checkout, so that the program need not be rebuilt. SCREEN may be `wide` or `phone`.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { createServer as createWebServer } from "node:http";
 import { connect, createServer } from "node:net";
 import { Transform } from "node:stream";
-import { accessibilityViolations, open, usePageFromCheckout } from "./browser.js";
+import { open, usePageFromCheckout } from "./browser.js";
+import { SCREENS, screenScenarios } from "./screens.js";
+import { assertAccessible, button, confirmDialog, dialog, listedInDialog, listedPaths, logIn, openService, row, statusOf, woodward } from "./steps.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
 const timeout = Number(process.env.PAGE_TIMEOUT_MS ?? 120_000);
-const woodward = (...args) => execFileSync(process.env.PROGRAM, args, { encoding: "utf8" });
-const statusOf = (path) => JSON.parse(woodward("status", "--json", path))[0];
-const row = (page, path, condition) => page.locator(`tr[data-path="${path}"]${condition ? `[data-condition=${condition}]` : ""}`);
-const button = (page, name) => page.getByRole("button", { name, exact: typeof name === "string" });
-const dialog = (page) => page.getByRole("dialog");
-const listedPaths = (page, selector = "") => page.locator(`tr[data-path]${selector}`).evaluateAll((rows) => rows.map((one) => one.dataset.path));
-const listedInDialog = (page, name) => dialog(page).getByRole("list", { name }).getByRole("listitem").allTextContents();
-
-async function openService(page, path) {
-  await row(page, path).getByRole("link").click();
-  await page.getByRole("article", { name: path }).waitFor();
-}
-
-async function confirmDialog(page) {
-  await dialog(page).getByLabel("Reason").press("Enter");
-  await dialog(page).waitFor({ state: "hidden" });
-}
-
-async function assertAccessible(page) {
-  for (const [colorScheme, rules] of [["dark", ["color-contrast"]], ["light"]]) {
-    await page.emulateMedia({ colorScheme });
-    assert.deepEqual(await accessibilityViolations(page, rules), [], `${page.url()} in ${colorScheme} mode`);
-  }
-}
-
-async function logIn(page, name, password) {
-  await page.getByLabel("Name").fill(name);
-  await page.getByLabel("Password").fill(password);
-  await button(page, "Log in").click();
-}
 
 /** Starts a relay to the console. While `isCut` is set, it drops all bytes without closing a connection. */
 async function startRelay(link) {
@@ -72,6 +43,8 @@ async function startRelay(link) {
 
 /** @type {Record<string, (page: Page, ...args: string[]) => Promise<void>>} */
 const scenarios = {
+  ...screenScenarios,
+
   /** Restarts a child with the mouse, changes a limit after a typo, and then holds it with the keyboard. */
   async restart(page, path) {
     await openService(page, path);
@@ -308,7 +281,7 @@ const scenarios = {
     await incident.waitFor();
     await page.locator(".timeline button.condition-degraded").click();
     await incident.getByText("“disk <i>replaced</i>”").waitFor();
-    await incident.getByText("last words").waitFor();
+    await incident.locator(".excerpt").getByText("last words").waitFor();
     await assertAccessible(page);
     await incident.getByRole("link", { name: "Logs at that time" }).click();
     await page.locator(".output").getByText("last words").first().waitFor();
@@ -681,7 +654,7 @@ const scenarios = {
 };
 
 const [scenario, link, ...parameters] = process.argv.slice(2);
-const { browser, page, complaints } = await open();
+const { browser, page, complaints } = await open(SCREENS[process.env.SCREEN]);
 page.setDefaultTimeout(timeout);
 try {
   if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(page, link);
