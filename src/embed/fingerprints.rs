@@ -75,7 +75,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
         resources: _, lazy: _, calm_ends: _, stop: _, stop_wait: _, health: _, probe_options: _, reload: _,
         secret_names: _, environment_files: _, environment_refusal: _, step_environment: _, passes: _,
         failsafe: _, bound: _, mount: _, tree_has_mounts: _, is_engine_ambiguous: _,
-        has_default_directory: _, tree_directory: _,
+        log_drops: _, has_default_directory: _, tree_directory: _,
     } = worker;
     let given: Vec<_> = environment.iter().filter(|variable| !own.contains(*variable)).collect();
 

@@ -3,9 +3,9 @@
 //!
 //! Each pipe has a *segment*: an overflow file that starts with a header of [`DATA`] bytes. Output
 //! is always appended at the end of the file. When a segment holds [`SEGMENT`] bytes or cannot be
-//! written, the keeper discards further output and counts the discarded bytes in the header. If the
-//! segment is marked with [`WAITS`], the keeper leaves the output in the pipe instead, and the
-//! service blocks.
+//! written, the keeper discards further output and counts it in the header. If the segment is marked
+//! with [`WAITS`], the keeper leaves the output in the pipe instead, and the service blocks. With
+//! [`WAITS_BRIEFLY`] as well, it does so only for as long as a new daemon should need.
 //!
 //! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them
 //! reads the pipes. The other one must not touch the pipes or the segments.
@@ -29,11 +29,44 @@ pub const SEGMENT: u64 = 4 << 20;
 const STALE_PIPE_TIMEOUT: u64 = 10_000_000_000;
 /// The offset of the header field that holds the position of the first unconsumed byte.
 pub const CONSUMED: u64 = 8;
-/// The offset of the header field that counts the bytes discarded by the keeper.
+/// The offset of the header field that counts what the keeper has discarded. See [`Discarded`].
 pub const DISCARDED: u64 = 16;
 /// The bit in the mode of a segment whose output must not be discarded. The header has no space for
 /// a flag. Linux ignores the sticky bit of a file, and no file system sets it by default.
 pub const WAITS: u32 = libc::S_ISVTX;
+/// The bit in the mode of a segment that limits the wait of [`WAITS`]. A keeper that does not know
+/// it waits without a limit, and loses nothing.
+pub const WAITS_BRIEFLY: u32 = libc::S_IXUSR;
+
+/// The output that the keeper has discarded. Both counts stop at their maximum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Discarded {
+    /// The number of bytes, which is the lower half of the header field.
+    pub bytes: u32,
+    /// The number of newlines among them, which is the upper half. A keeper of 0.10 leaves it at 0.
+    pub newlines: u32,
+}
+
+impl Discarded {
+    /// Reads the counts from the header of a segment.
+    pub fn read(segment: RawFd) -> Discarded {
+        let word = read_word(segment, DISCARDED);
+        Discarded { bytes: word as u32, newlines: (word >> 32) as u32 }
+    }
+
+    fn write(self, segment: RawFd) {
+        let word = (u64::from(self.newlines) << 32) | u64::from(self.bytes);
+        write_header_field(segment, DISCARDED, word);
+    }
+}
+
+/// The state of the wait of the segments that are marked with [`WAITS_BRIEFLY`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BriefWait {
+    NotBegun,
+    Until(u64),
+    Over,
+}
 
 /// A shared memory page that records whether the keeper or the daemon reads the log pipes.
 #[derive(Debug)]
@@ -104,12 +137,12 @@ pub(crate) struct LogPipes {
     epoll: Epoll,
     /// The slots of the pipes that are temporarily not in `epoll`.
     unwatched: Vec<u32>,
-    null: OwnedFd,
     turn: Turn,
     pub page: OwnedFd,
     /// The previous daemon's pipes that were not registered again, and the time at which they are
     /// closed.
     stale: Option<(Vec<OwnedFd>, u64)>,
+    brief_wait: BriefWait,
 }
 
 impl LogPipes {
@@ -118,15 +151,14 @@ impl LogPipes {
         let page = sys::owned(unsafe { libc::memfd_create(c"turn".as_ptr(), libc::MFD_CLOEXEC) })?;
         // SAFETY: the call takes no pointers.
         sys::check(unsafe { libc::ftruncate(page.as_raw_fd(), 4096) })?;
-        let null = sys::open(c"/dev/null", libc::O_WRONLY)?;
         Ok(LogPipes {
             logs: Vec::new(),
             epoll: Epoll::new()?,
             unwatched: Vec::new(),
-            null,
             turn: Turn::map(&page)?,
             page,
             stale: None,
+            brief_wait: BriefWait::NotBegun,
         })
     }
 
@@ -181,6 +213,7 @@ impl LogPipes {
         if !stale.is_empty() {
             self.stale = Some((stale, now + STALE_PIPE_TIMEOUT));
         }
+        self.brief_wait = BriefWait::NotBegun;
         self.turn.set_reader(true);
     }
 
@@ -208,12 +241,27 @@ impl LogPipes {
     pub fn drain(&mut self) {
         let mut full = Vec::new();
         for (slot, log) in self.readable() {
-            if !log.drain(self.null.as_raw_fd()) {
+            if !log.drain(self.brief_wait) {
                 self.epoll.remove(log.fifo.as_raw_fd());
                 full.push(slot);
             }
         }
+
+        if !full.is_empty() && self.brief_wait == BriefWait::NotBegun {
+            self.brief_wait = BriefWait::Until(sys::now() + STALE_PIPE_TIMEOUT);
+        }
         self.unwatched.extend(full);
+    }
+
+    /// Returns when the services that wait only briefly stop waiting for a daemon.
+    pub fn brief_wait_ends(&self) -> Option<u64> {
+        if let BriefWait::Until(at) = self.brief_wait { Some(at) } else { None }
+    }
+
+    /// Discards the further output of those services, until a daemon reads the pipes.
+    pub fn end_brief_wait(&mut self) {
+        self.brief_wait = BriefWait::Over;
+        self.watch_all();
     }
 
     /// Stops watching the readable pipes until [`LogPipes::watch_all`], and returns whether there
@@ -249,36 +297,48 @@ impl LogPipes {
 
 impl LogPipe {
     /// Returns false if the output has to stay in the pipe until a daemon reads it.
-    fn drain(&self, null: RawFd) -> bool {
+    fn drain(&self, brief_wait: BriefWait) -> bool {
         let fifo = self.fifo.as_raw_fd();
         let segment = self.segment.as_raw_fd();
         let status = file_status(segment);
         let end = (status.st_size as u64).max(DATA);
         let consumed = u64::from_le(read_word(segment, CONSUMED)).clamp(DATA, end);
         let room = (consumed + SEGMENT).saturating_sub(end) as usize;
-        if room > 0 && matches!(splice(fifo, segment, Some(end), room), Ok(_) | Err(libc::EAGAIN)) {
+        if room > 0 && matches!(splice(fifo, segment, end, room), Ok(_) | Err(libc::EAGAIN)) {
             return true;
         }
-        if status.st_mode & WAITS != 0 {
+        let has_waited = status.st_mode & WAITS_BRIEFLY != 0 && brief_wait == BriefWait::Over;
+        if status.st_mode & WAITS != 0 && !has_waited {
             return false;
         }
 
         // The segment is full or cannot be written, and the service must not block.
-        if let Ok(lost) = splice(fifo, null, None, SEGMENT as usize) {
-            write_header_field(segment, DISCARDED, read_word(segment, DISCARDED) + lost as u64);
-        }
+        self.discard();
         true
+    }
+
+    /// Discards and counts a bounded amount of output. The daemon has made the pipe non-blocking.
+    fn discard(&self) {
+        let mut piece = [0u8; 32 << 10];
+        // SAFETY: the call writes only into `piece`.
+        let n =
+            unsafe { libc::read(self.fifo.as_raw_fd(), piece.as_mut_ptr().cast(), piece.len()) };
+        let Ok(length @ 1..) = usize::try_from(n) else { return };
+
+        let newlines: u32 = piece[..length].iter().map(|byte| u32::from(*byte == b'\n')).sum();
+        let mut discarded = Discarded::read(self.segment.as_raw_fd());
+        discarded.bytes = discarded.bytes.saturating_add(length as u32);
+        discarded.newlines = discarded.newlines.saturating_add(newlines);
+        discarded.write(self.segment.as_raw_fd());
     }
 }
 
-/// Moves up to `max_bytes` without blocking, writing at `offset` if one is given. The error is an
-/// errno.
-fn splice(from: RawFd, to: RawFd, offset: Option<u64>, max_bytes: usize) -> Result<usize, i32> {
+/// Moves up to `max_bytes` without blocking, and writes them at `offset`. The error is an errno.
+fn splice(from: RawFd, to: RawFd, offset: u64, max_bytes: usize) -> Result<usize, i32> {
     let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK;
-    let mut place = offset.map(|p| p as libc::loff_t);
-    let at = place.as_mut().map_or(std::ptr::null_mut(), std::ptr::from_mut);
-    // SAFETY: `at` is null or points to a local variable.
-    let n = unsafe { libc::splice(from, std::ptr::null_mut(), to, at, max_bytes, flags) };
+    let mut at = offset as libc::loff_t;
+    // SAFETY: `at` is a local variable.
+    let n = unsafe { libc::splice(from, std::ptr::null_mut(), to, &mut at, max_bytes, flags) };
     usize::try_from(n).map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
 }
 
@@ -323,12 +383,12 @@ mod tests {
         }
         let (reader, writer) = sys::pipe().expect("a pipe");
         // SAFETY: reads three bytes.
-        assert_eq!(unsafe { libc::write(writer.as_raw_fd(), c"abc".as_ptr().cast(), 3) }, 3);
+        assert_eq!(unsafe { libc::write(writer.as_raw_fd(), c"a\nc".as_ptr().cast(), 3) }, 3);
         let mut logs = LogPipes::new().expect("no log pipes yet");
         let number = segment.as_raw_fd();
         logs.put(0, reader, segment).expect("a log pipe");
         logs.drain();
-        assert_eq!(read_word(number, DISCARDED), 3);
+        assert_eq!(Discarded::read(number), Discarded { bytes: 3, newlines: 1 });
 
         // SAFETY: the descriptors are open, and the string has three bytes.
         unsafe {
@@ -337,12 +397,20 @@ mod tests {
         }
         logs.drain();
         assert_eq!(
-            read_word(number, DISCARDED),
+            Discarded::read(number).bytes,
             3,
             "the output of a service that waits stays in its pipe"
         );
         assert_eq!(logs.readable().count(), 0, "the keeper must not spin");
         logs.watch_all();
         assert_eq!(logs.readable().count(), 1);
+
+        // SAFETY: the descriptor is open.
+        unsafe { libc::fchmod(number, 0o600 | WAITS | WAITS_BRIEFLY) };
+        logs.drain();
+        assert!(Discarded::read(number).bytes == 3 && logs.brief_wait_ends().is_some());
+        logs.end_brief_wait();
+        logs.drain();
+        assert_eq!(Discarded::read(number).bytes, 6);
     }
 }

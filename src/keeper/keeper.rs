@@ -227,7 +227,7 @@ struct Timer {
 }
 
 /// All timers. Timers that are due at the same time run in this order.
-const TIMERS: [Timer; 13] = [
+const TIMERS: [Timer; 14] = [
     Timer {
         at: |keeper| keeper.orphans.due,
         act: |keeper, now| {
@@ -247,6 +247,10 @@ const TIMERS: [Timer; 13] = [
     Timer {
         at: |keeper| keeper.logs.held_until(),
         act: |keeper, _| keeper.logs.close_unregistered(),
+    },
+    Timer {
+        at: |keeper| keeper.logs.brief_wait_ends(),
+        act: |keeper, _| keeper.logs.end_brief_wait(),
     },
     Timer { at: Keeper::state_check_due, act: Keeper::restore_state_dir },
     Timer { at: Keeper::replace_due, act: Keeper::kill_daemon },

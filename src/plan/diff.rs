@@ -79,7 +79,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         error_output: _,
         credentials,
         log_rate_limit,
-        log_waits,
+        log_waits: _,
+        log_drops: _,
         supervisord,
         ready: _,
         listen,
@@ -135,7 +136,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.output(old, new);
     keys.compare_service_key(*credentials != new.credentials, "credentials");
     keys.compare_service_key(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
-    keys.compare_service_key(*log_waits != new.log_waits, "log_overflow");
+    keys.compare_service_key(old.log_overflow() != new.log_overflow(), "log_overflow");
     keys.push(*supervisord != new.supervisord, "supervisord.conf", Effect::Restart);
 
     keys.compare_service_key(old.ready_probe() != new.ready_probe(), "ready");

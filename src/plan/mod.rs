@@ -241,8 +241,10 @@ pub struct WorkerPlan {
     pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
-    /// Whether a slow destination makes the service wait, instead of losing its output.
+    /// Whether the service waits even for a destination that accepts nothing.
     pub log_waits: bool,
+    /// Whether the service never waits for a slow destination, and loses output instead.
+    pub log_drops: bool,
     /// The further properties of a program of a `supervisord.conf` that runs without an import.
     pub supervisord: Option<Arc<supervisord::Program>>,
 
@@ -342,6 +344,17 @@ impl WorkerPlan {
         self.console.as_ref()?.stop_input.as_deref()
     }
 
+    /// Returns what happens if the destination of the output is too slow.
+    pub(crate) fn log_overflow(&self) -> Overflow {
+        if self.log_waits {
+            Overflow::Wait
+        } else if self.log_drops {
+            Overflow::Drop
+        } else {
+            Overflow::Auto
+        }
+    }
+
     /// Returns whether both plans handle their output in the same way.
     pub fn writes_like(&self, other: &WorkerPlan) -> bool {
         self.output == other.output
@@ -350,7 +363,7 @@ impl WorkerPlan {
             && self.separate_errors == other.separate_errors
             && self.raw_output == other.raw_output
             && self.log_rate_limit == other.log_rate_limit
-            && self.log_waits == other.log_waits
+            && self.log_overflow() == other.log_overflow()
             && self.supervisord == other.supervisord
     }
 
@@ -559,6 +572,17 @@ pub struct LogFile {
     pub stamp: Stamp,
     /// Whether a file that already exists keeps its owner, group and mode.
     pub preserve: bool,
+}
+
+/// The key `log_overflow`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    /// The service waits, unless the destination has accepted nothing for `flush_within`.
+    Auto,
+    /// The service never waits.
+    Drop,
+    /// The service waits without a limit.
+    Wait,
 }
 
 /// The prefix of each line in a log file.

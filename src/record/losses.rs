@@ -22,7 +22,7 @@ use crate::util::task::{boxed, spawn_blocking};
 /// must still see it.
 const LOSS_IS_OPEN_FOR: u64 = 600_000;
 /// The daemon's other tasks send the last events to its clients within this time.
-const FOLLOWER_GRACE: Duration = Duration::from_millis(100);
+pub(super) const FOLLOWER_GRACE: Duration = Duration::from_millis(100);
 /// The subject of the problem of a history that cannot be written.
 pub(super) const HISTORY: &str = "history";
 /// The file in the history directory that collects the damaged lines.
@@ -166,7 +166,7 @@ impl Record {
     pub(crate) async fn check_history(self) {
         let Some(directory) = self.history_directory() else { return };
         // The first event of this daemon completes a last line that was cut off.
-        self.0.sinks.flushed().await;
+        self.0.sinks.history_flushed().await;
 
         let file = history::history_file(&directory);
         let Ok(Ok((count, kept))) = spawn_blocking(move || collect_damaged_lines(&directory)).await

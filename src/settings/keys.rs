@@ -148,9 +148,9 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "flush_within",
-        "2s",
+        "5s",
         Takes::Time(Duration::from_secs(60)),
-        "Time that an exiting daemon waits for pending writes to the disk, the journal and the console.",
+        "How long a disk, the journal or the console may accept nothing before services and an exiting daemon stop waiting for it.",
     ),
     key(
         "node",

@@ -209,7 +209,7 @@ t/b
     significant = false, enabled = true, autostart = true, shutdown = \"90s\",
     backoff.immediate = 1, backoff.first = \"2s\", backoff.factor = 2, backoff.max
     = \"30s\", backoff.jitter = \"10%\", essential = false, stdin = \"null\", output =
-    \"auto\", stderr = \"joined\", log_overflow = \"drop\", ready.within = \"1m\",
+    \"auto\", stderr = \"joined\", log_overflow = \"auto\", ready.within = \"1m\",
     ready.settle = \"0ms\", stop.wait = \"0ms\", stop.signal = \"SIGTERM\", stop.kill
     = \"mixed\"";
     check(&["plan", "tests/cli/three.toml", "b"], 0, expected);

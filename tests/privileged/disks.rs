@@ -431,11 +431,11 @@ fn output_that_the_log_of_a_detached_woodward_cannot_take_is_counted() {
     fs::write(disk.join("t.toml"), TREE.replace("\"sleep 1000\"", &counter)).unwrap();
     let run = disk.run_command(&mut bed).arg("-d").output().unwrap();
     assert!(run.status.success(), "{run:?}");
-    let log = || fs::read_to_string(disk.join("state/t/woodward.log")).unwrap();
+    let log = || fs::read_to_string(disk.join("state/t/t+motor.log")).unwrap_or_default();
     bed.wait("the first line", |_| log().contains(" line 1\n"));
 
     let filler = disk.fill();
-    bed.wait("the problem", |bed| status(bed).contains("woodward.log: No space left"));
+    bed.wait("the problem", |bed| status(bed).contains("t+motor.log: No space left"));
     bed.wait("the history to fail too", |bed| {
         bed.client_ok(&["restart", "web"]);
         has_event(bed, "history_lost", "No space left")
@@ -447,7 +447,7 @@ fn output_that_the_log_of_a_detached_woodward_cannot_take_is_counted() {
     assert_eq!(of_host.count(), 1, "{incidents}");
 
     filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
-    bed.wait("the end of the loss", |bed| has_event(bed, "output_back", "woodward.log"));
+    bed.wait("the end of the loss", |bed| has_event(bed, "output_back", "t+motor.log"));
     bed.client_ok(&["stop", "motor"]);
     let dropped = bed.row("t/motor")["dropped_lines"].as_u64().unwrap();
     bed.client_ok(&["shutdown"]);

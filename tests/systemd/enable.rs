@@ -91,7 +91,7 @@ fn a_user_enables_a_tree_without_installed_units_or_a_session() {
     // The journal of this host is volatile, so its records would be unreadable.
     let found = bed.sh(&format!("{CRON} woodward logs --since 1h --grep serving 2>&1"));
     assert!(found.ends_with("serving") && !found.contains("warning"), "{found}");
-    bed.sh("grep -q serving /home/ana/.local/state/woodward/shop/woodward.log");
+    bed.sh("grep -q serving /home/ana/.local/state/woodward/shop/shop+*.log");
 
     // Without polkit, only root may turn lingering on.
     let enable = format!("{CRON} woodward enable /srv/shop/shop.toml 2>&1");

@@ -5,7 +5,6 @@ use std::io::IsTerminal;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -16,7 +15,7 @@ use nix::sys::statvfs::fstatvfs;
 use super::console_loss::Loss;
 use super::detached_log::{detached_log, prepare_write};
 use super::init_log::InitLog;
-use super::sink_thread::JobHandler;
+use super::sink_thread::{JobHandler, note_progress};
 use super::supervisord::Entry;
 use crate::plan::supervisord::with_program_names;
 use crate::record::events::fact::FactLine;
@@ -89,9 +88,6 @@ pub(in crate::record) struct Console {
     cut_line: Option<StdStream>,
     loss: Option<Loss>,
     callback: EventCallback,
-    /// The number of output lines that are queued for the console and have not been written
-    /// completely.
-    unwritten: Arc<AtomicU64>,
     /// Set if routine events are left out.
     init_log: Option<InitLog>,
 }
@@ -99,8 +95,8 @@ pub(in crate::record) struct Console {
 /// The name of the file, next to the history, to which a detached woodward writes its standard
 /// error.
 pub const LOG: &str = "woodward.log";
-/// The output of a service that waits is written in pieces of about this size, so that an exiting
-/// daemon can tell a slow reader from a stalled one.
+/// Output is passed to a reader in pieces of about this size, so that a slow reader can be told from
+/// a stalled one.
 const PIECE: usize = 8 << 10;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing
@@ -115,11 +111,7 @@ fn is_shown(line: &FactLine) -> bool {
 }
 
 impl Console {
-    pub(in crate::record) fn new(
-        format: Format,
-        unwritten: Arc<AtomicU64>,
-        callback: EventCallback,
-    ) -> Console {
+    pub(in crate::record) fn new(format: Format, callback: EventCallback) -> Console {
         let terminal = std::io::stderr().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let is_output_terminal = std::io::stdout().is_terminal();
@@ -134,7 +126,6 @@ impl Console {
             cut_line: None,
             loss: None,
             callback,
-            unwritten,
             init_log: None,
         }
     }
@@ -178,39 +169,40 @@ impl Console {
 
     /// Writes the text that was made of `batch`.
     fn write_output(&mut self, out: StdStream, mut text: &[u8], batch: &Batch) {
-        let Some(backpressure) = &batch.source.backpressure else {
+        if text.len() <= PIECE || out.is_regular_file() {
             return self.write_counted(out, text, batch);
-        };
+        }
 
         while !text.is_empty() {
             let newline = text.get(PIECE..).and_then(|rest| memchr::memchr(b'\n', rest));
             let (piece, rest) = text.split_at(newline.map_or(text.len(), |at| PIECE + at + 1));
             self.write_counted(out, piece, batch);
-            backpressure.note_progress();
+            note_progress();
             text = rest;
         }
     }
 
-    /// Writes output of a service, and counts the lines that a file does not take. A pipe or a
+    /// Writes output of a service, and counts the lines that are not accepted. A pipe or a
     /// terminal fails only when its reader has left, which is not a problem of woodward.
     fn write_counted(&mut self, out: StdStream, text: &[u8], batch: &Batch) {
         if text.is_empty() {
             return;
         }
 
-        match self.write_loss_notice().and_then(|()| self.write(out, text)) {
-            Ok(()) => self.end_loss(),
-            Err(WriteError { written, errno }) if out.is_regular_file() => {
-                // Losing a piece of a long line counts as one lost line.
-                let lines = memchr::memchr_iter(b'\n', &text[written..]).count().max(1);
-                self.count_dropped(out, batch, lines as u64, error_message(&errno.into()));
-            }
-            Err(_) => {}
+        let result = self.write_loss_notice().and_then(|()| self.write(out, text));
+        let Err(WriteError { written, errno }) = result else { return self.end_loss() };
+
+        // Losing a piece of a long line counts as one lost line.
+        let lines = memchr::memchr_iter(b'\n', &text[written..]).count().max(1) as u64;
+        if out.is_regular_file() {
+            let lines = if batch.is_notice { batch.noted } else { lines };
+            self.count_dropped(out, batch, lines, error_message(&errno.into()));
+        } else if !batch.is_notice {
+            batch.source.losses.count_without_notice(lines);
         }
     }
 
     fn count_dropped(&mut self, out: StdStream, batch: &Batch, lines: u64, error: String) {
-        batch.source.count_dropped(lines);
         let path = &*batch.source.path;
         if self.loss.is_none() {
             self.callback.report_dropped_output(self.file_name(out), path, &error);
@@ -218,6 +210,7 @@ impl Console {
 
         let loss = self.loss.get_or_insert_with(|| Loss::new(out, path, error.clone()));
         loss.dropped += lines;
+        loss.unnoted.add(batch, lines);
         loss.error = error;
     }
 
@@ -237,6 +230,7 @@ impl Console {
             .map_err(|error| WriteError { written: 0, ..error })?;
         if let Some(loss) = &mut self.loss {
             loss.noted = loss.dropped;
+            loss.unnoted.note();
         }
         Ok(())
     }
@@ -281,29 +275,7 @@ impl Console {
         let path = &*batch.source.path;
         let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
         let prefix = format!("{}{on}{path}{off}: ", self.timestamp(batch.at));
-        let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * prefix.len());
-        batch.for_each_line(|seq, line| match self.format {
-            Format::Text => {
-                text.extend_from_slice(prefix.as_bytes());
-                if is_terminal {
-                    text.extend_from_slice(printable(&String::from_utf8_lossy(line)).as_bytes());
-                } else {
-                    text.extend_from_slice(line);
-                }
-                text.push(b'\n');
-            }
-            Format::Json => {
-                let line = String::from_utf8_lossy(line).into_owned();
-                let generation = batch.origin.generation;
-                let path = path.to_owned();
-                let stream = batch.source.stream();
-                push_json_line(
-                    &mut text,
-                    &Line { seq, at: batch.at, path, generation, text: line, stream },
-                );
-            }
-        });
-        text
+        format_lines(batch, self.format, &prefix, is_terminal)
     }
 
     fn push_event(&self, text: &mut Vec<u8>, line: &FactLine) {
@@ -341,12 +313,9 @@ impl JobHandler for Console {
     }
 
     fn handle(&mut self, job: Job) {
-        self.write_job(&job);
         // The job is dropped only after the write, because dropping a batch marks its lines as
         // delivered.
-        if let Job::Lines(_, batch) | Job::Raw(_, batch) = job {
-            self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
-        }
+        self.write_job(&job);
     }
 
     fn idle_interval(&self) -> Option<Duration> {
@@ -421,6 +390,38 @@ impl Console {
             }
         }
     }
+}
+
+/// Returns the lines of a batch as text, each after `prefix`, or as JSON.
+pub(in crate::record) fn format_lines(
+    batch: &Batch,
+    format: Format,
+    prefix: &str,
+    is_terminal: bool,
+) -> Vec<u8> {
+    let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * prefix.len());
+    batch.for_each_line(|seq, line| match format {
+        Format::Text => {
+            text.extend_from_slice(prefix.as_bytes());
+            if is_terminal {
+                text.extend_from_slice(printable(&String::from_utf8_lossy(line)).as_bytes());
+            } else {
+                text.extend_from_slice(line);
+            }
+            text.push(b'\n');
+        }
+        Format::Json => {
+            let line = String::from_utf8_lossy(line).into_owned();
+            let generation = batch.origin.generation;
+            let path = batch.source.path.to_string();
+            let stream = batch.source.stream();
+            push_json_line(
+                &mut text,
+                &Line { seq, at: batch.at, path, generation, text: line, stream },
+            );
+        }
+    });
+    text
 }
 
 /// Returns whether standard output and standard error are the same file, pipe or terminal.

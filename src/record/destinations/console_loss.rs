@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::console::StdStream;
 use crate::os::clock;
 use crate::record::files::loss_tracking::RETRY_EVERY;
+use crate::record::output::loss_count::UnnotedLines;
 
 /// The output that has been dropped since the console's file was last writable.
 pub(super) struct Loss {
@@ -18,6 +19,7 @@ pub(super) struct Loss {
     /// How many of the dropped lines the file already has a notice of. There may have been space
     /// for that notice and nothing else.
     pub(super) noted: u64,
+    pub(super) unnoted: UnnotedLines,
     last_retry: Duration,
 }
 
@@ -29,6 +31,7 @@ impl Loss {
             error,
             dropped: 0,
             noted: 0,
+            unnoted: UnnotedLines::default(),
             last_retry: clock::precise(),
         }
     }

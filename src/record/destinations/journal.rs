@@ -34,7 +34,7 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
-use super::sink_thread::JobHandler;
+use super::sink_thread::{JobHandler, note_progress};
 use crate::os::is_send_queue_empty;
 use crate::record::EventCallback;
 use crate::record::events::fact::FactLine;
@@ -93,6 +93,7 @@ impl JournalWriter {
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         };
+        note_progress();
 
         match result {
             Ok(()) => {
@@ -175,7 +176,7 @@ impl JobHandler for JournalWriter {
                 batch.for_each_line(|seq, line| {
                     lost += u64::from(!self.send(&encode_line(&batch, seq, line)))
                 });
-                batch.source.count_dropped(lost);
+                batch.source.losses.count_without_notice(lost);
             }
             Job::Facts(facts) => {
                 for fact in facts.iter() {

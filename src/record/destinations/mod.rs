@@ -8,4 +8,5 @@ mod init_log;
 pub(super) mod journal;
 pub(super) mod sink_thread;
 pub(super) mod sinks;
+mod stalls;
 pub(super) mod supervisord;

@@ -4,26 +4,28 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use tracing::Dispatch;
 
 use super::console::{self, Console, StdStream};
+use super::detached_log;
 use super::diagnostics::Diagnostics;
 use super::journal::{self, JournalWriter};
-use super::sink_thread::SinkThread;
+use super::sink_thread::{Queue, SinkThread};
 use super::supervisord::{self, Entry};
 use crate::plan::supervisord::DropIn;
-use crate::plan::{Output, Stamp, WorkerPlan};
+use crate::plan::{Output, Overflow, Stamp, WorkerPlan};
 use crate::record::events::fact::FactLine;
 use crate::record::events::history;
 use crate::record::events::recent::InheritedEvent;
-use crate::record::files::file_writer::{self, FileWriter};
+use crate::record::files::file_writer::{self, FileThreads};
 use crate::record::files::history_writer::{self, HistoryWriter};
 use crate::record::files::log_file::LogFile;
 use crate::record::output::logger::Logger;
-use crate::record::output::stream::{Batch, Sink, StreamName};
+use crate::record::output::stream::{Batch, Sink, Source, StreamName};
 use crate::record::{EventCallback, Places};
 use crate::settings::{self, Level};
 use crate::util::mounts;
@@ -40,8 +42,14 @@ pub(in crate::record) struct Sinks {
     /// first needed.
     stdout: OnceLock<Option<SinkThread<console::Job>>>,
     format: settings::Format,
-    /// The number of output lines that wait for the console.
-    unwritten: Arc<AtomicU64>,
+    /// How long a destination may accept nothing before nothing waits for it.
+    flush_within: Duration,
+    /// Whether a task checks the destinations for stalls.
+    pub(super) is_watched: AtomicBool,
+    /// The log of `run -d`, beside which the services have their own files.
+    detached_log: Option<PathBuf>,
+    /// The thread that writes those files.
+    detached_thread: OnceLock<FileThread>,
     /// Whether woodward may write to the console when the tree file does not ask for it. It is
     /// false when woodward is embedded.
     owns_console: bool,
@@ -137,8 +145,7 @@ impl Sinks {
             None
         };
 
-        let unwritten = Arc::new(AtomicU64::new(0));
-        let mut console = Console::new(settings.format, unwritten.clone(), callback.clone());
+        let mut console = Console::new(settings.format, callback.clone());
         // A drop-in has a selection of its own, and programs that read JSON expect every event.
         let is_verbose = matches!(settings.log_level, Level::Info | Level::Debug | Level::Trace);
         if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose
@@ -165,7 +172,10 @@ impl Sinks {
             console,
             stdout: OnceLock::new(),
             format: settings.format,
-            unwritten,
+            flush_within: settings.flush_within.0,
+            is_watched: AtomicBool::new(false),
+            detached_log: detached_log::log_in_own_directory(places),
+            detached_thread: OnceLock::new(),
             history,
             refused,
             files: Mutex::default(),
@@ -180,6 +190,7 @@ impl Sinks {
     pub(in crate::record) fn for_worker(
         &self,
         worker: &WorkerPlan,
+        path: &str,
         stream: Option<StreamName>,
     ) -> Vec<Sink> {
         let is_error_output = stream == Some(StreamName::Stderr) && worker.error_output.is_some();
@@ -187,7 +198,9 @@ impl Sinks {
         // One thread must write each of woodward's own streams, or lines mix when the reader is
         // slow.
         let is_own = |file: &Path, name: &str| {
-            worker.log_waits && worker.log_file.stamp == Stamp::None && file == Path::new(name)
+            worker.log_overflow() != Overflow::Drop
+                && worker.log_file.stamp == Stamp::None
+                && file == Path::new(name)
         };
 
         match &worker.output {
@@ -204,11 +217,11 @@ impl Sinks {
                 Vec::new()
             }
             Output::Auto | Output::Journal if self.journal.is_none() => {
-                vec![Sink::Console(StdStream::Error)]
+                vec![self.detached_file(worker, path).unwrap_or(Sink::Console(StdStream::Error))]
             }
             Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
             Output::Auto | Output::Journal => vec![Sink::Journal],
-            Output::File { file, max_size, keep } => match self.get_or_open_log(file) {
+            Output::File { file, max_size, keep } => match self.get_or_open_log(file, None) {
                 Ok((log, device)) => {
                     let handle = log.add_writer(worker, *max_size, *keep);
                     if worker.supervisord.is_some() {
@@ -225,8 +238,21 @@ impl Sinks {
         }
     }
 
+    /// Returns the own file of the service `path`, if woodward runs in the background.
+    fn detached_file(&self, worker: &WorkerPlan, path: &str) -> Option<Sink> {
+        let file = detached_log::service_log(self.detached_log.as_deref()?, path)?;
+        let (log, device) = self.get_or_open_log(&file, Some(self.format)).ok()?;
+
+        Some(Sink::File(log.add_writer(worker, None, 0), device))
+    }
+
     /// Returns the log file at this path and its thread. Other services may already write to it.
-    fn get_or_open_log(&self, file: &Path) -> io::Result<(Arc<LogFile>, FileThread)> {
+    /// `detached` is the format of a service's own file under `run -d`.
+    fn get_or_open_log(
+        &self,
+        file: &Path,
+        detached: Option<settings::Format>,
+    ) -> io::Result<(Arc<LogFile>, FileThread)> {
         let mut logs = self.logs.locked();
         // Prune only occasionally. With thousands of services, pruning every time takes as long as
         // starting them.
@@ -238,10 +264,25 @@ impl Sinks {
         {
             return Ok((log, device.clone()));
         }
-        let device = self.thread_for(file)?;
-        let log = Arc::new(LogFile::new(file.to_owned()));
+
+        let (log, device) = match detached {
+            None => (LogFile::new(file.to_owned()), self.thread_for(file)?),
+            Some(format) => {
+                (LogFile::for_detached(file.to_owned(), format), self.detached_thread(file)?)
+            }
+        };
+        let log = Arc::new(log);
         logs.insert(file.to_owned(), (Arc::downgrade(&log), device.clone()));
         Ok((log, device))
+    }
+
+    /// Like [`Sinks::thread_for`], but reads the mount table only for the first of these files.
+    fn detached_thread(&self, file: &Path) -> io::Result<FileThread> {
+        if let Some(thread) = self.detached_thread.get() {
+            return Ok(thread.clone());
+        }
+        let thread = self.thread_for(file)?;
+        Ok(self.detached_thread.get_or_init(|| thread).clone())
     }
 
     /// Asks every log file to reopen itself if it has been moved or deleted.
@@ -261,13 +302,12 @@ impl Sinks {
         if let Some(device) = devices.get(&mount) {
             return Ok(device.clone());
         }
-        let work = FileWriter::new(self.callback.clone());
-        let device = Arc::new(SinkThread::start(
-            "files",
-            self.queue_capacity,
-            work,
-            space_callback(self.logger.clone()),
-        )?);
+        let threads = FileThreads {
+            queue_capacity: self.queue_capacity,
+            logger: self.logger.clone(),
+            callback: self.callback.clone(),
+        };
+        let device = Arc::new(threads.start_shared()?);
         devices.insert(mount, device.clone());
         Ok(device)
     }
@@ -279,7 +319,7 @@ impl Sinks {
             if console::is_one_stream() {
                 return None;
             }
-            let console = Console::new(self.format, self.unwritten.clone(), self.callback.clone());
+            let console = Console::new(self.format, self.callback.clone());
             SinkThread::start(
                 "stdout",
                 self.queue_capacity,
@@ -304,63 +344,100 @@ impl Sinks {
     /// Queues a batch for the console. Returns `false` if the queue is full.
     fn send_to_console(&self, out: StdStream, batch: &Arc<Batch>, is_raw: bool) -> bool {
         let job = if is_raw { console::Job::Raw } else { console::Job::Lines };
-        self.unwritten.fetch_add(batch.lines, Ordering::Relaxed);
-        let is_taken = self.console_for(out).send_output(job(out, batch.clone()), batch);
-        if !is_taken {
-            self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
+        self.console_for(out).send_output(job(out, batch.clone()), batch)
+    }
+
+    /// Returns the queues through which the output of a pipe passes.
+    pub(in crate::record) fn queues<'s>(
+        &'s self,
+        source: &'s Source,
+    ) -> impl Iterator<Item = &'s Queue> {
+        let of_sinks = source.sinks.iter().flat_map(move |sink| match sink {
+            Sink::Journal => [self.journal.as_deref().map(SinkThread::queue), None],
+            Sink::Console(out) | Sink::Raw(out) => [Some(self.console_for(*out).queue()), None],
+            Sink::File(handle, device) => {
+                [Some(device.queue()), handle.log.own_thread().map(SinkThread::queue)]
+            }
+        });
+
+        let mut of_copies = [None; 3];
+        if source.program.is_some() {
+            let own = &self.supervisord;
+            let stdout = own.repeats_on_stdout().then(|| self.console_for(StdStream::Output));
+            of_copies = [own.activity_queue(), own.syslog_queue(), stdout.map(SinkThread::queue)];
         }
-        is_taken
+        of_sinks.chain(of_copies).flatten().map(|queue| &**queue)
     }
 
-    /// Returns the number of output lines that the console has not written completely.
-    pub(in crate::record) fn unwritten_lines(&self) -> u64 {
-        self.unwritten.load(Ordering::Relaxed)
+    /// Returns whether any queue of a pipe is more than half full.
+    pub(in crate::record) fn is_crowded(&self, source: &Source) -> bool {
+        self.queues(source).any(Queue::is_crowded)
     }
 
-    /// Returns whether all of these sinks would accept lines now.
-    pub(in crate::record) fn have_space(&self, sinks: &[Sink]) -> bool {
-        sinks.iter().all(|sink| match sink {
-            Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_space()),
-            Sink::Console(out) | Sink::Raw(out) => self.console_for(*out).has_space(),
-            Sink::File(_, device) => device.has_space(),
-        })
+    /// Returns the queue of each destination of output, with a name for messages.
+    pub(super) fn destinations(&self) -> Vec<(String, Arc<Queue>)> {
+        let stdout = self.stdout.get().and_then(Option::as_ref);
+        let fixed = [
+            ("the journal", self.journal.as_deref().map(SinkThread::queue)),
+            ("the console", Some(self.console.queue())),
+            ("woodward's standard output", stdout.map(SinkThread::queue)),
+            ("the activity log", self.supervisord.activity_queue()),
+            ("syslog", self.supervisord.syslog_queue()),
+        ];
+
+        let mut all = Vec::new();
+        for (name, queue) in fixed {
+            if let Some(queue) = queue {
+                all.push((name.to_owned(), queue.clone()));
+            }
+        }
+        for (mount, thread) in self.files.locked().iter() {
+            all.push((format!("the log files on {}", mount.display()), thread.queue().clone()));
+        }
+        for log in self.logs_with_own_threads() {
+            if let Some(thread) = log.own_thread() {
+                all.push((log.path.display().to_string(), thread.queue().clone()));
+            }
+        }
+        all
     }
 
-    /// Queues a batch for all sinks of its child. Returns the number of lines that were refused.
-    pub(in crate::record) fn send_lines(&self, batch: Batch) -> u64 {
-        let bytes = batch.bytes.len();
-        // Losing a piece of a long line counts as one lost line.
-        let lines = batch.lines.max(u64::from(bytes > 0));
-        let batch = Arc::new(batch);
-        let mut lost = 0;
+    fn logs_with_own_threads(&self) -> Vec<Arc<LogFile>> {
+        let logs = self.logs.locked();
+        let open = logs.values().filter_map(|(log, _)| log.upgrade());
+        open.filter(|log| log.own_thread().is_some()).collect()
+    }
+
+    /// Queues a batch for all sinks of its child. Returns `false` if any of them has refused it.
+    pub(in crate::record) fn send_lines(&self, batch: &Arc<Batch>) -> bool {
+        let mut is_taken = true;
         for sink in &batch.source.sinks {
-            let taken = match sink {
+            is_taken &= match sink {
                 Sink::Journal => match &self.journal {
-                    Some(journal) => {
-                        journal.send_output(journal::Job::Lines(batch.clone()), &batch)
-                    }
+                    Some(journal) => journal.send_output(journal::Job::Lines(batch.clone()), batch),
                     None => false,
                 },
-                Sink::Console(out) => self.send_to_console(*out, &batch, false),
+                Sink::Console(out) => self.send_to_console(*out, batch, false),
                 // Raw output contains only what the service wrote.
                 Sink::Raw(_) if batch.is_notice => {
-                    self.send_to_console(StdStream::Error, &batch, false)
+                    self.send_to_console(StdStream::Error, batch, false)
                 }
-                Sink::Raw(out) => self.send_to_console(*out, &batch, true),
-                Sink::File(handle, device) => device
-                    .send_output(file_writer::Job::Lines(handle.clone(), batch.clone()), &batch),
+                Sink::Raw(out) => self.send_to_console(*out, batch, true),
+                Sink::File(handle, device) => {
+                    let job = file_writer::Job::Lines(handle.clone(), batch.clone());
+                    handle.log.own_thread().is_none_or(|own| own.queue().admits(batch))
+                        && device.send_output(job, batch)
+                }
             };
-            if !taken {
-                lost += lines;
-            }
         }
 
         if let Some(program) = &batch.source.program
-            && bytes > 0
+            && !batch.bytes.is_empty()
         {
-            lost += self.send_copies(program, &batch);
+            is_taken &= self.send_copies(program, batch);
         }
-        lost
+        self.watch_for_stalls();
+        is_taken
     }
 
     /// Adds to the history those events of earlier daemons of this boot that it lacks. They are
@@ -415,22 +492,32 @@ impl Sinks {
         }
     }
 
-    /// Resolves when everything queued so far has been written.
+    /// Resolves when everything queued so far has been written, except to stalled destinations.
     pub(in crate::record) async fn flushed(&self) {
         self.events_flushed().await;
         if let Some(Some(stdout)) = self.stdout.get() {
-            let _ = stdout.flushed().await;
+            stdout.flushed_or_stalled(self.flush_within).await;
         }
         self.files_flushed().await;
-        self.supervisord.flushed().await;
+        for log in self.logs_with_own_threads() {
+            if let Some(thread) = log.own_thread() {
+                thread.flushed_or_stalled(self.flush_within).await;
+            }
+        }
+        self.supervisord.flushed(self.flush_within).await;
     }
 
-    /// Resolves when the events queued so far have been written.
+    /// Like [`Sinks::flushed`], for the destinations of events.
     pub(in crate::record) async fn events_flushed(&self) {
         if let Some(journal) = &self.journal {
-            let _ = journal.flushed().await;
+            journal.flushed_or_stalled(self.flush_within).await;
         }
-        let _ = self.console.flushed().await;
+        self.console.flushed_or_stalled(self.flush_within).await;
+        self.history_flushed().await;
+    }
+
+    /// Resolves when the events queued so far are in the history.
+    pub(in crate::record) async fn history_flushed(&self) {
         if let Some(history) = &self.history {
             let _ = history.flushed().await;
         }
@@ -441,17 +528,17 @@ impl Sinks {
         self.journal.is_some()
     }
 
-    /// Resolves when the lines queued so far are in their log files.
+    /// Resolves when the lines queued so far are in their regular files, except on stalled disks.
     pub(in crate::record) async fn files_flushed(&self) {
         let devices: Vec<_> = self.files.locked().values().cloned().collect();
         for device in devices {
-            let _ = device.flushed().await;
+            device.flushed_or_stalled(self.flush_within).await;
         }
     }
 }
 
 /// Returns the callback with which a sink thread tells the logger that it has space again.
-fn space_callback(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
+pub(in crate::record) fn space_callback(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
     move || {
         if let Some(logger) = logger.upgrade() {
             logger.poll_blocked();

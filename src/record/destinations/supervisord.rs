@@ -3,9 +3,10 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::console::StdStream;
-use super::sink_thread::{JobHandler, SinkThread};
+use super::sink_thread::{JobHandler, Queue, SinkThread, note_progress};
 use super::sinks::Sinks;
 use crate::os::channels::syslog;
 use crate::os::clock;
@@ -106,7 +107,8 @@ impl JobHandler for Syslog {
     fn handle(&mut self, batch: Arc<Batch>) {
         let name = batch.source.program.as_ref().map_or("", |program| &program.name);
         batch.for_each_line(|_, line| {
-            syslog::send(c"supervisord", [name.as_bytes(), b" ", line].concat())
+            syslog::send(c"supervisord", [name.as_bytes(), b" ", line].concat());
+            note_progress();
         });
     }
 }
@@ -146,10 +148,23 @@ impl Destinations {
     }
 
     /// Resolves when the activity log's file has all lines so far.
-    pub(super) async fn flushed(&self) {
+    pub(super) async fn flushed(&self, limit: Duration) {
         if let Some(file) = &self.file {
-            let _ = file.flushed().await;
+            file.flushed_or_stalled(limit).await;
         }
+    }
+
+    pub(super) fn activity_queue(&self) -> Option<&Arc<Queue>> {
+        self.file.as_ref().map(SinkThread::queue)
+    }
+
+    pub(super) fn syslog_queue(&self) -> Option<&Arc<Queue>> {
+        self.syslog.get()?.as_ref().map(SinkThread::queue)
+    }
+
+    /// Returns whether the activity log repeats the output of programs on standard output.
+    pub(super) fn repeats_on_stdout(&self) -> bool {
+        self.drop_in.as_ref().is_some_and(|it| it.logs_to_stdout && Level::Debug >= it.log_level)
     }
 }
 
@@ -190,9 +205,9 @@ impl Sinks {
         }
     }
 
-    /// Passes a program's output to the destinations that it has besides its log file. Returns the
-    /// number of lines that were dropped.
-    pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) -> u64 {
+    /// Passes a program's output to the destinations that it has besides its log file. Returns
+    /// `false` if it was refused.
+    pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) -> bool {
         let own = &self.supervisord;
         let stream = batch.source.name.unwrap_or(StreamName::Stdout);
         let copies = if stream == StreamName::Stdout { program.stdout } else { program.stderr };
@@ -221,7 +236,7 @@ impl Sinks {
             });
         }
 
-        if is_dropped { batch.lines } else { 0 }
+        !is_dropped
     }
 }
 

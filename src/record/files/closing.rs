@@ -22,6 +22,10 @@ struct Destination {
 
 fn destination(source: &Arc<Source>) -> Option<Destination> {
     let Sink::File(handle, thread) = source.sinks.first()? else { return None };
+    // Such a file is closed after each write.
+    if handle.is_detached() {
+        return None;
+    }
     Some(Destination { token: source.token, log: handle.log.clone(), thread: thread.clone() })
 }
 

@@ -10,17 +10,22 @@
 use std::borrow::Cow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use super::file_writer::Job;
 use super::loss_tracking::{AppendOutcome, LossTrackingFile};
 use super::permissions::LogPermissions;
 use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;
 use crate::os::clock;
-use crate::plan::{Stamp, WorkerPlan};
+use crate::plan::{Overflow, Stamp, WorkerPlan};
+use crate::record::destinations::console::{format_lines, json_message};
+use crate::record::destinations::detached_log;
+use crate::record::destinations::sink_thread::SinkThread;
 use crate::record::format;
 use crate::record::output::stream::Batch;
+use crate::settings::Format;
 use crate::util::sync::Locked;
 
 /// How long an unfinished line may keep other services from writing to the file. A program that
@@ -43,6 +48,10 @@ pub(in crate::record) struct LogFile {
     open_line_owner: Mutex<Option<u64>>,
     /// The number of hooks that are unmounting its disk.
     pauses: AtomicU32,
+    /// The format of a service's own file under `run -d`, whose lines are as in `woodward.log`.
+    detached: Option<Format>,
+    /// The thread of a FIFO or a device. It is decided at the first job.
+    pub(super) own_thread: OnceLock<Option<SinkThread<Job>>>,
 }
 
 #[derive(Debug)]
@@ -95,18 +104,25 @@ pub(in crate::record) struct LogFileHandle {
     pub(in crate::record) stamp: Stamp,
 }
 
-fn loss_notice(prefix: &str, missed: u64, error: &str) -> Vec<u8> {
-    format!("{prefix}woodward: {missed} lines dropped: {error}\n").into_bytes()
-}
-
 impl LogFile {
+    /// Creates a log file that a tree file names.
     pub(in crate::record) fn new(path: PathBuf) -> LogFile {
+        LogFile::with_file(RotatingFile::for_service_log(path), None)
+    }
+
+    /// Creates a service's own file under `run -d`.
+    pub(in crate::record) fn for_detached(path: PathBuf, format: Format) -> LogFile {
+        LogFile::with_file(RotatingFile::new(path, Some(detached_log::MAX_SIZE), 1), Some(format))
+    }
+
+    fn with_file(file: RotatingFile, detached: Option<Format>) -> LogFile {
+        let path = file.path().to_owned();
         let writer = Writer {
-            file: LossTrackingFile::new(RotatingFile::for_service_log(path.clone())),
+            file: LossTrackingFile::new(file),
             has_written: false,
             partial_line: None,
             postponed: Vec::new(),
-            is_idle: false,
+            is_idle: detached.is_some(),
         };
         LogFile {
             path,
@@ -115,7 +131,24 @@ impl LogFile {
             handles: Mutex::default(),
             open_line_owner: Mutex::default(),
             pauses: AtomicU32::new(0),
+            detached,
+            own_thread: OnceLock::new(),
         }
+    }
+
+    /// Returns the thread to which the thread of its file system passes its jobs, if it has one.
+    pub(in crate::record) fn own_thread(&self) -> Option<&SinkThread<Job>> {
+        self.own_thread.get()?.as_ref()
+    }
+
+    fn loss_notice(&self, prefix: &str, missed: u64, error: &str) -> Vec<u8> {
+        let text = format!("{missed} lines dropped: {error}");
+        let line = match self.detached {
+            None => format!("{prefix}woodward: {text}\n"),
+            Some(Format::Text) => format!("{} woodward: {text}\n", format::rfc3339(clock::wall())),
+            Some(Format::Json) => json_message(&text),
+        };
+        line.into_bytes()
     }
 
     /// Registers another service as a writer of this file.
@@ -223,11 +256,36 @@ impl LogFileHandle {
         let _ = writer.file.file.reopen_if_moved();
     }
 
+    /// Returns whether this is the service's own file under `run -d`.
+    pub(in crate::record) fn is_detached(&self) -> bool {
+        self.log.detached.is_some()
+    }
+
     /// Appends a batch of the service's output.
     pub(in crate::record) fn write(&self, batch: &Batch) -> AppendOutcome {
+        match self.log.detached {
+            Some(format) => self.write_formatted(batch, format),
+            None => self.write_unchanged(batch),
+        }
+    }
+
+    /// Appends to a service's own file under `run -d`. The file is closed again, so that a service
+    /// needs no more descriptors there than in the foreground.
+    fn write_formatted(&self, batch: &Batch, format: Format) -> AppendOutcome {
+        let prefix = format!("{} {}: ", format::rfc3339(batch.at), batch.source.path);
+        let text = format_lines(batch, format, &prefix, false);
+        let notice = |missed: u64, error: &str| self.log.loss_notice("", missed, error);
+
+        let mut writer = self.log.writer.locked();
+        let outcome = writer.file.append(&text, batch.lines_at_stake(), false, notice);
+        writer.close_if_idle();
+        outcome
+    }
+
+    fn write_unchanged(&self, batch: &Batch) -> AppendOutcome {
         let mut writer = self.log.writer.locked();
         self.configure(&mut writer.file.file);
-        writer.file.file.waits = batch.source.backpressure.is_some();
+        writer.file.file.waits = batch.source.backpressure.overflow != Overflow::Drop;
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
 
@@ -265,13 +323,14 @@ impl LogFileHandle {
         let mut bytes = self.with_prefixes(batch, skip, continued.is_some());
 
         let postponed = std::mem::take(&mut writer.postponed);
-        let lines = batch.lines + memchr::memchr_iter(b'\n', &postponed).count() as u64;
+        let lines = batch.lines_at_stake() + memchr::memchr_iter(b'\n', &postponed).count() as u64;
         if !postponed.is_empty() {
             bytes = Cow::Owned([&postponed[..], &bytes[..]].concat());
         }
 
-        let notice =
-            |missed: u64, error: &str| loss_notice(&self.line_prefix(batch), missed, error);
+        let notice = |missed: u64, error: &str| {
+            self.log.loss_notice(&self.line_prefix(batch), missed, error)
+        };
         let outcome = writer.file.append(&bytes, lines, continued.is_some(), notice);
         writer.is_idle &= batch.origin.ended || self.log.is_paused();
         writer.close_if_idle();
@@ -358,7 +417,8 @@ impl LogFileHandle {
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         let prefix =
             if has_time { format::stamp(now, clock::zone(now)) + " " } else { String::new() };
-        let missed = writer.file.retry(|missed, error| loss_notice(&prefix, missed, error));
+        let missed =
+            writer.file.retry(|missed, error| self.log.loss_notice(&prefix, missed, error));
         writer.close_if_idle();
         missed
     }

@@ -20,6 +20,7 @@ use super::permissions::{self, LogPermissions};
 use super::rotated_files::{self, DirectoryKind};
 use super::spans::Spans;
 use crate::os::clock;
+use crate::record::destinations::sink_thread::note_progress;
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::sync::Locked;
 
@@ -44,6 +45,8 @@ pub(in crate::record) struct RotatingFile {
     device_id: Option<u64>,
     /// When the path was first found missing. It is reset when the file is reopened.
     missing_since: Option<Time>,
+    /// How [`RotatingFile::close`] has left the file, if it ended with a whole line.
+    closed_end: Option<FileEnd>,
     /// The index in which writes are recorded, and the time of the lines that are written next.
     pub(in crate::record) index: Option<(Arc<Mutex<Spans>>, u64)>,
     /// Whether a write waits for a full FIFO or device, instead of failing.
@@ -131,6 +134,7 @@ impl RotatingFile {
             previous: None,
             device_id: None,
             missing_since: None,
+            closed_end: None,
             index: None,
             waits: false,
             is_of_supervisord: false,
@@ -208,7 +212,9 @@ impl RotatingFile {
     /// Closes a regular file until it is next used. The reader of a FIFO would take that for the
     /// end.
     pub(in crate::record) fn close(&mut self) {
-        self.file.take_if(|open| open.regular && !open.is_descriptor);
+        if let Some(open) = self.file.take_if(|open| open.regular && !open.is_descriptor) {
+            self.closed_end = (!open.ends_mid_line).then(|| open.end());
+        }
     }
 
     /// Closes an internal file that an operator has deleted to free space, so that the next append
@@ -219,8 +225,7 @@ impl RotatingFile {
 
     /// Describes the open file as the appends have left it, if it is a regular file.
     pub(super) fn end(&self) -> Option<FileEnd> {
-        let open = self.file.as_ref().filter(|open| open.regular)?;
-        Some(FileEnd { device: open.id.0, inode: open.id.1, size: open.size })
+        self.file.as_ref().filter(|open| open.regular).map(OpenFile::end)
     }
 
     /// Reopens the file if it has been moved or deleted, and creates it if it is missing.
@@ -303,6 +308,9 @@ impl RotatingFile {
                         .discard_partial_line(&lines[..written], io::ErrorKind::WriteZero.into()));
                 }
                 Ok(n) => {
+                    if !open.regular {
+                        note_progress();
+                    }
                     written += n;
                     open.size += n as u64;
                     open.ends_mid_line = lines[written - 1] != b'\n';
@@ -368,7 +376,12 @@ impl RotatingFile {
         let Some(access) = self.access.clone() else {
             let file =
                 append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
-            return OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref());
+            let open = OpenFile::new(file, None)?;
+            // A file that is as it was closed needs no look at its last line.
+            if self.closed_end == Some(open.end()) {
+                return Ok(open);
+            }
+            return OpenFile::new(open.file, safe_path::resolve(&self.path).ok().as_ref());
         };
 
         if !self.is_of_supervisord
@@ -473,6 +486,10 @@ impl OpenFile {
         open.ends_mid_line =
             entry.and_then(|entry| open.last_byte(entry)).is_some_and(|byte| byte != b'\n');
         Ok(open)
+    }
+
+    fn end(&self) -> FileEnd {
+        FileEnd { device: self.id.0, inode: self.id.1, size: self.size }
     }
 
     /// Opens this file for reading, if it is still at `entry`.

@@ -365,13 +365,13 @@ impl<'a> Search<'a> {
         memory: &mut Vec<Line>,
     ) -> std::io::Result<()> {
         let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
-        let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
+        let detached::DetachedLog { mut lines, stored, rotated_before } =
+            detached::read(log, &paths, |line| self.filter.accepts(line.at, &line.text))?;
 
         // Lines from an earlier daemon or from the history may lack the exact times that would
         // match them with those in the file.
         let opened: HashMap<&str, u64> =
             streams.iter().map(|it| (&*it.store.path, it.store.opened)).collect();
-        let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
         memory.retain(|line| !stored.contains(&*line.path) || line.at >= opened[&*line.path]);
         drop_later_lines(&mut lines, memory, opened);
 
@@ -387,16 +387,14 @@ impl<'a> Search<'a> {
             *count = count.saturating_sub(1);
         }
 
-        lines.retain(|line| {
-            is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text)
-        });
+        lines.retain(|_| is_known.pop() == Some(false));
         lines.stable_sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
 
-        if let Some(until) = rotated_before
-            && self.asks_for(until)
-        {
-            for stream in streams {
+        for stream in streams {
+            if let Some(&until) = rotated_before.get(&stream.store.path)
+                && self.asks_for(until)
+            {
                 self.warnings.add_gap(&stream.store.path, until, GapCause::File);
             }
         }

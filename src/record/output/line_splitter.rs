@@ -15,7 +15,8 @@
 //! * there is no space for the segment;
 //! * there was no space while the keeper was draining the pipe.
 //!
-//! A service with `log_overflow = "wait"` waits for a slow sink and for the next daemon instead.
+//! Unless a service has `log_overflow = "drop"`, it first waits for a slow sink and for the next
+//! daemon (`backpressure`).
 //!
 //! Each loss is counted immediately, and reported in the stream itself at most once a second. Only
 //! the rate limit drops lines on purpose, so the other losses are a problem too, until they have
@@ -28,16 +29,15 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use woodward_engine::Time;
 
-use super::backpressure::Backpressure;
 use super::line_seconds::LineSeconds;
 use super::rate::TokenBucket;
 use super::stream::{
     Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines,
 };
-use crate::os::channels::pipe::LogPipe;
 use crate::os::clock;
-use crate::plan::RateLimit;
+use crate::plan::{Overflow, RateLimit};
 use crate::record::Line;
+use crate::record::destinations::sink_thread::Queue;
 use crate::record::destinations::sinks::Sinks;
 use crate::record::destinations::supervisord::strip_ansi;
 use crate::record::events::kinds::EventKind;
@@ -116,6 +116,8 @@ enum LongLine {
 enum Flow {
     /// Lines are passed on as they arrive.
     Free,
+    /// The service waits for a sink that still accepts output. That is checked again at this time.
+    Slowed(Time),
     /// A sink is full or busy, so lines stay in the segment until this deadline.
     Waiting(Time),
     /// The deadline has passed, so lines are dropped until the sink has space.
@@ -128,14 +130,17 @@ struct Losses {
     rate_limited: u64,
     slow_sink: u64,
     no_space: u64,
-    /// The number of bytes that the keeper discarded while no daemon was running.
-    keeper_bytes: u64,
+    /// The lines that the keeper discarded while no daemon was running.
+    by_keeper: u64,
+    /// The lines for which the previous daemon could not write a notice.
+    inherited: u64,
 }
 
 /// Why lines are lost that should have been kept.
 const SLOW_SINK: &str = "the log destination is too slow";
 const NO_SPACE: &str = "no space left in the run directory";
 const DAEMON_WAS_DOWN: &str = "the log buffer was full while the daemon was down";
+const DAEMON_WAS_REPLACED: &str = "the daemon was replaced before the destination accepted them";
 
 /// The result of [`LineSplitter::poll`].
 #[derive(Clone, Copy, Debug)]
@@ -200,14 +205,12 @@ impl LineSplitter {
     fn move_chunk(&mut self) -> PollResult {
         let source = self.source.clone();
         let mut reader = source.reader.locked();
-        let window = source.backpressure.as_deref().filter(|window| window.applies());
-        if window.is_some_and(Backpressure::is_full) {
-            // A written batch ends this wait, so it has no deadline.
-            self.flow = Flow::Free;
-            return PollResult::Blocked;
+        let is_held = self.is_held_back();
+        if is_held && source.backpressure.is_full(self.sinks.is_crowded(&source)) {
+            return self.wait_for_writes();
         }
 
-        let moved = self.pump(&mut reader, window);
+        let Some(moved) = self.pump(&mut reader, is_held) else { return self.wait_for_writes() };
         let fill = reader.pipe.fill(moved);
         if reader.read_origin() != self.origin {
             let origin = reader.read_origin();
@@ -246,31 +249,58 @@ impl LineSplitter {
         PollResult::Progress(fill)
     }
 
+    /// Returns whether the service waits until its earlier output has been written.
+    fn is_held_back(&self) -> bool {
+        let backpressure = &self.source.backpressure;
+        match backpressure.overflow {
+            _ if backpressure.is_lifted() => false,
+            Overflow::Auto => {
+                let mut queues = self.sinks.queues(&self.source);
+                !queues.any(|queue| queue.is_stalled(backpressure.flush_within))
+            }
+            Overflow::Drop => false,
+            Overflow::Wait => true,
+        }
+    }
+
+    /// Leaves the pipe alone until a batch has been written, or until a sink counts as stalled.
+    fn wait_for_writes(&mut self) -> PollResult {
+        self.flow = match self.source.backpressure.overflow {
+            Overflow::Wait => Flow::Free,
+            Overflow::Auto | Overflow::Drop => {
+                let silences = self.sinks.queues(&self.source).map(Queue::silence);
+                self.slowed(silences.max().unwrap_or_default())
+            }
+        };
+        PollResult::Blocked
+    }
+
+    /// Returns the state of a service whose sink has accepted nothing for `silence`.
+    fn slowed(&self, silence: Duration) -> Flow {
+        let left = self.source.backpressure.flush_within.saturating_sub(silence);
+        Flow::Slowed(clock::now() + left.max(Duration::from_millis(1)))
+    }
+
     /// Moves output from the FIFO into the segment, and returns the number of bytes taken from the
-    /// FIFO.
-    fn pump(&mut self, reader: &mut PipeReader, window: Option<&Backpressure>) -> usize {
-        if reader.is_sealed || window.is_some() && reader.pipe.unread().unwrap_or(0) > 0 {
-            return 0;
+    /// FIFO. Returns `None` if there is no space until the earlier batches have been written.
+    fn pump(&mut self, reader: &mut PipeReader, is_held: bool) -> Option<usize> {
+        if reader.is_exhausted() || is_held && reader.pipe.unread().unwrap_or(0) > 0 {
+            return Some(0);
         }
 
-        match reader.pipe.pump() {
-            Ok(moved) if moved > 0 || !reader.pipe.is_full().unwrap_or(false) => moved,
-            // Writing the earlier batches frees space.
-            _ if window.is_some_and(Backpressure::has_unwritten) => 0,
-            _ => {
-                let generation = reader.write_origin().generation;
-                self.free_space(&mut reader.pipe, generation)
-            }
+        match reader.pump() {
+            Ok(moved) if moved > 0 || !reader.pipe.is_full().unwrap_or(false) => Some(moved),
+            _ if is_held && self.source.backpressure.has_unwritten() => None,
+            _ => Some(self.free_space(reader, is_held)),
         }
     }
 
     /// Passes on the remaining output of a removed service.
     pub(in crate::record) fn read_to_end(&mut self) {
-        if let Some(backpressure) = &self.source.backpressure {
-            self.source.reader.locked().seal();
-            backpressure.lift();
-        }
+        self.source.reader.locked().seal();
+        self.source.backpressure.lift();
         while let PollResult::Progress(_) = self.poll() {}
+        self.report_losses();
         self.seconds.remove();
 
         if self.quiet_at.take().is_some() {
@@ -278,13 +308,30 @@ impl LineSplitter {
         }
     }
 
+    /// Accounts for the output that the previous daemon has lost.
+    pub(in crate::record) fn collect_inherited_losses(&mut self) {
+        let lost = self.source.losses.take_inherited();
+        if lost > 0 {
+            self.open_problem(&format!("up to {lost} were queued, and {DAEMON_WAS_REPLACED}"));
+        }
+
+        self.losses.inherited = self.source.losses.unnoted();
+        if self.losses.inherited > 0 {
+            self.schedule_report();
+        }
+    }
+
     /// Accounts for the output that the keeper had to discard.
     pub(in crate::record) fn collect_keeper_losses(&mut self) {
-        let bytes = self.source.reader.locked().pipe.take_missed();
-        if bytes > 0 {
-            // The number of lines is unknown, so count one.
-            self.losses.keeper_bytes += bytes;
-            self.source.count_dropped(1);
+        let mut lines = 0;
+        self.source.reader.locked().pipe.take_discarded(|discarded| {
+            // The lines on both sides of the gap are joined, so one more is missing.
+            lines = u64::from(discarded.newlines) + 1;
+            self.source.losses.count(lines);
+        });
+
+        if lines > 0 {
+            self.losses.by_keeper += lines;
             self.open_problem(DAEMON_WAS_DOWN);
             self.schedule_report();
         }
@@ -292,7 +339,10 @@ impl LineSplitter {
 
     /// Returns the time by which this splitter must be polled again.
     pub(in crate::record) fn next_deadline(&self) -> Option<Time> {
-        let until = if let Flow::Waiting(until) = self.flow { Some(until) } else { None };
+        let until = match self.flow {
+            Flow::Slowed(until) | Flow::Waiting(until) => Some(until),
+            Flow::Free | Flow::Dropping => None,
+        };
         let show_at = if let Unshown::DueAt(at) = self.unshown { Some(at) } else { None };
 
         [until, show_at, self.report_at, self.quiet_at].into_iter().flatten().min()
@@ -301,7 +351,7 @@ impl LineSplitter {
     /// Returns whether lines are waiting for a full sink, as opposed to another service's long
     /// line.
     pub(in crate::record) fn waits_for_sink(&self) -> bool {
-        matches!(self.flow, Flow::Waiting(_)) && self.source.may_write()
+        matches!(self.flow, Flow::Slowed(_) | Flow::Waiting(_)) && self.source.may_write()
     }
 
     /// Returns whether a long line has ended since the last call.
@@ -317,7 +367,7 @@ impl LineSplitter {
         }
 
         if self.quiet_at.take_if(|at| *at <= now).is_some() {
-            let dropped = self.source.dropped.load(Ordering::Relaxed);
+            let dropped = self.source.losses.dropped();
             self.record(
                 EventKind::OutputBack,
                 &format!("loses no more output; dropped lines so far: {dropped}"),
@@ -342,7 +392,29 @@ impl LineSplitter {
     }
 
     fn has_to_wait(&mut self) -> bool {
-        let timeout = if !self.source.waits() && !self.sinks.have_space(&self.source.sinks) {
+        let backpressure = &self.source.backpressure;
+        if backpressure.is_lifted() {
+            return false;
+        }
+
+        let mut has_full_sink = false;
+        let mut awaited_silence = None;
+        for queue in self.sinks.queues(&self.source) {
+            match backpressure.overflow {
+                Overflow::Wait => {}
+                _ if queue.has_space() => {}
+                Overflow::Auto if !queue.is_stalled(backpressure.flush_within) => {
+                    awaited_silence = awaited_silence.max(Some(queue.silence()));
+                }
+                Overflow::Auto | Overflow::Drop => has_full_sink = true,
+            }
+        }
+        if let Some(silence) = awaited_silence {
+            self.flow = self.slowed(silence);
+            return true;
+        }
+
+        let timeout = if has_full_sink {
             Some(FULL_SINK_TIMEOUT)
         } else if !self.source.may_write() {
             Some(log_file::LONG_LINE_TIMEOUT)
@@ -351,7 +423,7 @@ impl LineSplitter {
         };
         self.flow = match (self.flow, timeout) {
             (_, None) => Flow::Free,
-            (Flow::Free, Some(timeout)) => Flow::Waiting(clock::now() + timeout),
+            (Flow::Free | Flow::Slowed(_), Some(timeout)) => Flow::Waiting(clock::now() + timeout),
             (Flow::Waiting(until), _) if clock::now() < until => Flow::Waiting(until),
             (Flow::Waiting(_) | Flow::Dropping, _) => Flow::Dropping,
         };
@@ -364,26 +436,22 @@ impl LineSplitter {
         // Do not interrupt a long line.
         if self.report_at.is_none()
             || self.long_line.is_some()
-            || !self.sinks.have_space(&self.source.sinks)
+            || !self.sinks.queues(&self.source).all(Queue::has_space)
         {
             return;
         }
         self.report_at = None;
         let losses = std::mem::take(&mut self.losses);
-        if losses.keeper_bytes > 0 {
-            self.emit_notice(format!(
-                "woodward: {} bytes dropped: {DAEMON_WAS_DOWN}\n",
-                losses.keeper_bytes
-            ));
-        }
         for (lines, why) in [
+            (losses.inherited, " by the previous daemon".to_owned()),
+            (losses.by_keeper, format!(": {DAEMON_WAS_DOWN}")),
             (losses.rate_limited, " by log_rate_limit".to_owned()),
             (losses.slow_sink, format!(": {SLOW_SINK}")),
             (losses.no_space, format!(": {NO_SPACE}")),
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
-                self.emit_notice(format!("woodward: {lines} {some} dropped{why}\n"));
+                self.emit_notice(format!("woodward: {lines} {some} dropped{why}\n"), lines);
             }
         }
     }
@@ -392,17 +460,21 @@ impl LineSplitter {
     /// taken from the FIFO.
     ///
     /// First, everything that was read is marked as consumed. If that is not enough, the contents
-    /// of the FIFO, which `generation` wrote, are discarded.
-    fn free_space(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
+    /// of the FIFO are discarded.
+    fn free_space(&mut self, reader: &mut PipeReader, is_held: bool) -> usize {
         // The unfinished line is in memory too. Giving up its copy lets the segment be truncated.
-        let kept = if self.source.waits() { 0 } else { self.unfinished.len() as u64 };
-        let read = pipe.position().saturating_sub(kept);
-        let _ = pipe.consumed(read, self.seq);
-        if let Ok(moved) = pipe.pump()
-            && (moved > 0 || !pipe.is_full().unwrap_or(false))
+        let kept = if is_held { 0 } else { self.unfinished.len() as u64 };
+        let read = reader.pipe.position().saturating_sub(kept);
+        self.source.losses.release(read);
+        let _ = reader.pipe.consumed(read, self.seq);
+        if let Ok(moved) = reader.pump()
+            && (moved > 0 || !reader.pipe.is_full().unwrap_or(false))
         {
             return moved;
         }
+
+        let generation = reader.write_origin().generation;
+        let pipe = &mut reader.pipe;
         // Read the rest of the segment before discarding anything.
         if pipe.unread().unwrap_or(0) > 0 {
             return 0;
@@ -415,7 +487,10 @@ impl LineSplitter {
             self.count_loss(|losses| &mut losses.no_space, discarded.lines.max(1));
             self.open_problem(NO_SPACE);
         }
-        usize::try_from(discarded.bytes).unwrap_or(usize::MAX)
+
+        let bytes = usize::try_from(discarded.bytes).unwrap_or(usize::MAX);
+        reader.use_allowance(bytes);
+        bytes
     }
 
     /// Finishes the current generation's output and attributes further output to `origin`.
@@ -575,10 +650,11 @@ impl LineSplitter {
         self.emit_batch(bytes, offset, lines as u64, dropped, position);
     }
 
-    /// Passes on one line of woodward's own.
-    fn emit_notice(&mut self, line: String) {
+    /// Passes on one line of woodward's own, which mentions `lost` lines.
+    fn emit_notice(&mut self, line: String, lost: u64) {
         let mut batch = self.next_batch(line.into_bytes(), 0, 1, 0, 0);
         batch.is_notice = true;
+        batch.noted = lost;
         self.send(batch);
     }
 
@@ -620,6 +696,7 @@ impl LineSplitter {
             origin,
             position,
             is_notice: false,
+            noted: 0,
             is_stalled: false,
         }
     }
@@ -658,14 +735,25 @@ impl LineSplitter {
         batch.offset += skipped as u64;
 
         // Dropping the batch undoes this.
-        if let Some(backpressure) = &self.source.backpressure {
-            backpressure.begin_batch(batch.bytes.len());
+        self.source.backpressure.begin_batch(batch.bytes.len());
+        if batch.position > 0 {
+            self.source.losses.begin_batch(batch.lines);
         }
         if skipped > 0 && batch.bytes.is_empty() {
             return;
         }
 
-        let lost = self.sinks.send_lines(batch);
+        let batch = Arc::new(batch);
+        if self.sinks.send_lines(&batch) {
+            return;
+        }
+
+        // Dropping a refused batch consumes the lines before it, which are still in a queue.
+        if batch.position > 0 {
+            self.source.losses.release(batch.position);
+        }
+        // Losing a piece of a long line counts as one lost line.
+        let lost = batch.lines.max(u64::from(!batch.bytes.is_empty()));
         if lost > 0 {
             self.count_loss(|losses| &mut losses.slow_sink, lost);
             self.open_problem(SLOW_SINK);
@@ -674,7 +762,7 @@ impl LineSplitter {
 
     fn count_loss(&mut self, which: impl FnOnce(&mut Losses) -> &mut u64, lines: u64) {
         *which(&mut self.losses) += lines;
-        self.source.count_dropped(lines);
+        self.source.losses.count(lines);
         self.schedule_report();
     }
 

@@ -275,7 +275,9 @@ impl LoggerThread {
 
         while let Ok(command) = self.commands.try_recv() {
             match command {
-                Command::Add(splitter) => {
+                Command::Add(mut splitter) => {
+                    splitter.collect_inherited_losses();
+                    splitter.collect_keeper_losses();
                     let token = splitter.source.token;
                     watch(&self.epoll, &splitter);
                     self.splitters.insert(token, splitter);

@@ -7,6 +7,7 @@ mod last_output;
 pub(super) mod line_seconds;
 pub(super) mod line_splitter;
 pub(super) mod logger;
+pub(super) mod loss_count;
 pub(super) mod pacing;
 pub(super) mod rate;
 pub(super) mod raw_lines;

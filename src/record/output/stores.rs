@@ -25,8 +25,8 @@ pub struct Store {
     pub file: Option<StoredFile>,
     /// The user ID of the journal records, if the output goes to the journal.
     pub journal_uid: Option<u32>,
-    /// The log file of `run -d`, if the output goes there with the path of the service before each
-    /// line.
+    /// The log file of `run -d`, if the output goes there or to the service's own file beside it,
+    /// with the path of the service before each line.
     pub detached_log: Option<PathBuf>,
     /// When this daemon began to read the stream, in milliseconds since 1970.
     pub opened: u64,
@@ -120,6 +120,9 @@ impl Record {
             let mut store =
                 Store { path, stream, opened: source.opened, first_line, ..Store::default() };
             match source.sinks.first() {
+                Some(Sink::File(handle, _)) if handle.is_detached() => {
+                    store.detached_log.clone_from(&detached_log)
+                }
                 Some(Sink::File(handle, _)) => store.file = Some(handle.describe()),
                 Some(Sink::Journal) => store.journal_uid = Some(uid),
                 Some(Sink::Console(_)) => store.detached_log.clone_from(&detached_log),

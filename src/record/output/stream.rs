@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
@@ -23,8 +23,9 @@ use tokio::sync::oneshot;
 use super::backpressure::Backpressure;
 use super::line_seconds::LineSeconds;
 use super::logger::Logger;
+use super::loss_count::LossCount;
 use super::ring::{ReadTime, Ring};
-use crate::os::channels::pipe::LogPipe;
+use crate::os::channels::pipe::{LogPipe, PIECE};
 use crate::plan::supervisord::Program;
 use crate::plan::{Probe, Stamp};
 use crate::record::Line;
@@ -116,7 +117,7 @@ impl Stream {
 
     /// Returns the number of lines dropped so far.
     pub fn dropped(&self) -> u64 {
-        self.sources().map(|source| source.dropped.load(Ordering::Relaxed)).sum()
+        self.sources().map(|source| source.losses.dropped()).sum()
     }
 
     fn mark(&self, next: impl Fn(OutputOrigin) -> OutputOrigin) {
@@ -127,9 +128,10 @@ impl Stream {
         }
     }
 
-    /// Returns the log file and its `stamp` key, if the output goes to a file.
+    /// Returns the log file and its `stamp` key, if the tree file names one.
     pub(crate) fn file(&self) -> Option<(&Path, Stamp)> {
         match self.source.as_ref()?.sinks.first()? {
+            Sink::File(handle, _) if handle.is_detached() => None,
             Sink::File(handle, _) => Some((&handle.log.path, handle.stamp)),
             Sink::Journal | Sink::Console(_) | Sink::Raw(_) => None,
         }
@@ -151,8 +153,7 @@ pub(in crate::record) struct Source {
     pub(in crate::record) reader: Mutex<PipeReader>,
     pub(in crate::record) ring: Mutex<Ring>,
     pub(in crate::record) waiters: Mutex<Waiters>,
-    /// The number of lines dropped.
-    pub(in crate::record) dropped: AtomicU64,
+    pub(in crate::record) losses: LossCount,
     /// When this daemon began to read the pipe, in milliseconds since 1970.
     pub(in crate::record) opened: u64,
     /// When this daemon read the first line, or 0.
@@ -162,8 +163,7 @@ pub(in crate::record) struct Source {
     /// Whether the tree discards this output. An embedded tree may have no destination, and still
     /// keeps it.
     pub(in crate::record) is_discarded: bool,
-    /// The window of a service with `log_overflow = "wait"`.
-    pub(in crate::record) backpressure: Option<Box<Backpressure>>,
+    pub(in crate::record) backpressure: Backpressure,
     pub(in crate::record) program: Option<Arc<Program>>,
 }
 
@@ -202,8 +202,8 @@ pub(in crate::record) struct PipeReader {
     began: i64,
     /// The generation that exited last, and the positions between which its output is.
     finished: (u64, i64, i64),
-    /// Whether no more output is taken from the FIFO.
-    pub(in crate::record) is_sealed: bool,
+    /// How many more bytes are taken from the FIFO, once that is limited.
+    allowance: Option<usize>,
 }
 
 /// The last lines of a generation are taken from this many bytes.
@@ -239,23 +239,66 @@ impl PipeReader {
             pending: false,
             began,
             finished: (0, 0, 0),
-            is_sealed: false,
+            allowance: None,
         }
     }
 
-    /// Takes the last output from the FIFO. A process that the service has left behind could write
-    /// forever.
-    pub(in crate::record) fn seal(&mut self) {
-        let _ = self.pipe.pump();
-        self.is_sealed = true;
+    /// Limits further output to what the FIFO contains now. A process that the service has left
+    /// behind could write forever. Returns whether the logger must poll the pipe.
+    pub(in crate::record) fn seal(&mut self) -> bool {
+        self.allowance.get_or_insert(PIECE);
+        self.pump().is_ok_and(|moved| moved > 0)
     }
 
-    /// Counts the lines in the segment that have not been read.
-    pub(in crate::record) fn unread_lines(&self) -> u64 {
-        let from = self.pipe.position().cast_signed();
-        let to = from + self.pipe.unread().unwrap_or(0).cast_signed();
-        memchr::memchr_iter(b'\n', &self.pipe.bytes_between(from, to).unwrap_or_default()).count()
-            as u64
+    /// Returns whether no more output is taken from the FIFO.
+    pub(in crate::record) fn is_exhausted(&self) -> bool {
+        self.allowance == Some(0)
+    }
+
+    /// Like [`LogPipe::pump`], but respects [`PipeReader::seal`].
+    pub(in crate::record) fn pump(&mut self) -> io::Result<usize> {
+        let moved = if self.is_exhausted() { 0 } else { self.pipe.pump()? };
+        self.use_allowance(moved);
+        // The FIFO has been emptied, unless the segment had no room for all of it.
+        if self.allowance.is_some() && self.pipe.is_ours() && !self.pipe.is_full()? {
+            self.allowance = Some(0);
+        }
+        Ok(moved)
+    }
+
+    /// Notes that this number of bytes has left the FIFO.
+    pub(in crate::record) fn use_allowance(&mut self, bytes: usize) {
+        if let Some(allowance) = &mut self.allowance {
+            *allowance = allowance.saturating_sub(bytes);
+        }
+    }
+
+    /// Returns whether the FIFO or the segment has output that has not been read.
+    pub(in crate::record) fn has_rest(&mut self) -> bool {
+        self.pump().unwrap_or(0) > 0 || self.pipe.unread().unwrap_or(0) > 0
+    }
+
+    /// Gives up all output that has not been written, so that no later daemon reads it. Returns the
+    /// number of lines that had not been read.
+    pub(in crate::record) fn discard_rest(&mut self) -> u64 {
+        let mut lines = 0;
+        let mut bytes = Vec::new();
+        while self.read(&mut bytes).is_ok_and(|chunk| chunk.len > 0) {
+            lines += memchr::memchr_iter(b'\n', &bytes).count() as u64;
+            bytes.clear();
+        }
+
+        // Output stays in the FIFO only behind output that is not written.
+        if self.pipe.has_unconsumed() {
+            if !self.is_exhausted() {
+                lines += self.pipe.discard_with(|_| ()).unwrap_or_default().lines;
+            }
+            let (position, line) = (self.pipe.position(), self.pipe.first_line());
+            // If this fails, the next run writes lines that were reported as lost.
+            let _ = self.pipe.consumed(position, line + lines);
+        }
+        self.allowance = Some(0);
+        lines
     }
 
     /// Changes the origin of all further output. Returns whether the logger must poll the pipe now.
@@ -379,11 +422,6 @@ struct Waiter {
 }
 
 impl Source {
-    /// Returns whether a slow sink makes the service wait.
-    pub(in crate::record) fn waits(&self) -> bool {
-        self.backpressure.as_ref().is_some_and(|backpressure| backpressure.applies())
-    }
-
     pub(in crate::record) fn writer(&self) -> Arc<OwnedFd> {
         self.reader.locked().pipe.writer()
     }
@@ -464,15 +502,12 @@ impl Source {
     /// for it.
     pub(in crate::record) fn set_line_open(&self, open: bool) {
         for sink in &self.sinks {
-            if let Sink::File(handle, _) = sink {
+            if let Sink::File(handle, _) = sink
+                && !handle.is_detached()
+            {
                 handle.log.set_line_open(self.token, open);
             }
         }
-    }
-
-    /// Adds to the count of dropped lines.
-    pub(in crate::record) fn count_dropped(&self, lines: u64) {
-        self.dropped.fetch_add(lines, Ordering::Relaxed);
     }
 }
 
@@ -502,12 +537,19 @@ pub(in crate::record) struct Batch {
     pub(in crate::record) position: u64,
     /// Whether the batch is woodward's own report of lost lines.
     pub(in crate::record) is_notice: bool,
+    /// The number of lost lines that such a report mentions.
+    pub(in crate::record) noted: u64,
     /// Whether the batch is a piece of a line whose end is not in sight, so that no sink should
     /// hold it back.
     pub(in crate::record) is_stalled: bool,
 }
 
 impl Batch {
+    /// Returns the number of lines that are missing without a trace if this batch is not written.
+    pub(in crate::record) fn lines_at_stake(&self) -> u64 {
+        if self.is_notice { self.noted } else { self.lines }
+    }
+
     /// Calls `each` with the number and text of every line, without the newline. Overlong lines are
     /// split.
     pub(in crate::record) fn for_each_line(&self, mut each: impl FnMut(u64, &[u8])) {
@@ -521,10 +563,12 @@ impl Drop for Batch {
             // If the position cannot be stored, the only effect is that lines are repeated after a
             // daemon crash.
             let _ = self.source.reader.locked().pipe.consumed(self.position, self.next_seq);
+            self.source.losses.end_batch(self.lines, self.position);
         }
-        if let Some(backpressure) = &self.source.backpressure {
-            backpressure.end_batch(self.bytes.len());
+        if self.noted > 0 {
+            self.source.losses.note(self.noted);
         }
+        self.source.backpressure.end_batch(self.bytes.len());
     }
 }
 

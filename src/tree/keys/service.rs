@@ -502,9 +502,10 @@ pub const INHERITED: &[Key] = &[
     .sample("'separate'"),
     key(
         "log_overflow",
-        Kind::Choice(&["drop", "wait"]),
-        "drop",
-        "If the destination of the output is too slow, drop and count lines, or make the service wait.",
+        Kind::Choice(&["auto", "drop", "wait"]),
+        "auto",
+        "If the destination of the output is too slow, make the service wait, or drop and count lines. With \
+         `auto`, the service waits unless the destination has accepted nothing for `flush_within`.",
     )
     .plain(Plain::Differs("log-blocks"))
     .means(Apply::Restart, Unit::InFile, Container::OnHost)

@@ -484,6 +484,7 @@ fn build_plan(
             per: table.duration("per").unwrap_or(Duration::from_secs(1)),
         }),
         log_waits: settings.keyword("log_overflow") == Some("wait"),
+        log_drops: settings.keyword("log_overflow") == Some("drop"),
         supervisord: None,
         calm_ends: if lazy { statuses(settings, "success_exit_status") } else { Vec::new() },
         lazy,
