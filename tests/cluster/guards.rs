@@ -129,18 +129,32 @@ struct Proxy {
     address: String,
     /// The proxy's standard error, which is kept open so that it can keep logging.
     errors: BufReader<std::process::ChildStderr>,
+    /// The state directory, unless the test has its own.
+    _state: Option<tempfile::TempDir>,
+}
+
+/// Starts `woodward guard proxy` on any port, with this state directory.
+fn start_proxy(state: &Path, to: &str, words: &[&str]) -> Process {
+    let mut command = Command::new(program());
+    command.args(["guard", "proxy", "--listen", "127.0.0.1:0", "--to", to]).args(words);
+    Process::spawn(command.env("WOODWARD_STATE_DIRECTORY", state).stdin(Stdio::null()))
 }
 
 impl Proxy {
     fn new(to: &str, words: &[&str]) -> Proxy {
-        let all = [&["proxy", "--listen", "127.0.0.1:0", "--to", to], words].concat();
-        let mut process = Process::guard(&all, "store", 0);
+        let state = tempfile::tempdir().expect("a directory");
+        let proxy = Proxy::with_state(state.path(), to, words);
+        Proxy { _state: Some(state), ..proxy }
+    }
+
+    fn with_state(state: &Path, to: &str, words: &[&str]) -> Proxy {
+        let mut process = start_proxy(state, to, words);
         let mut errors = BufReader::new(process.child.stderr.take().expect("it was asked for"));
         let mut line = String::new();
         errors.read_line(&mut line).expect("it says where it listens");
         let address =
             line.strip_prefix("listening at ").and_then(|l| l.split(',').next()).expect(&line);
-        Proxy { process, address: address.to_owned(), errors }
+        Proxy { process, address: address.to_owned(), errors, _state: None }
     }
 
     /// Connects, sends `bytes`, and returns the stream and the first line of the response.
@@ -221,6 +235,28 @@ fn a_proxy_that_was_killed_remembers_the_newest_token() {
         proxy.process.signal(libc::SIGKILL);
         proxy.process.wait_for_exit();
     }
+}
+
+#[test]
+fn a_proxy_remembers_its_tokens_by_default_or_does_not_start() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let state = dir.path().join("state");
+    let resource = Resource::new();
+    for (token, expected) in [(7, "ok"), (6, "refused: token 6 of g is outdated, 7 has been seen")]
+    {
+        let proxy = Proxy::with_state(&state, &resource.address(), &[]);
+        let (_, answer) = proxy.send(format!("WOODWARD/1 g {token}\n").as_bytes());
+        assert_eq!(answer, format!("WOODWARD/1 {expected}"));
+    }
+
+    // Even root can create neither a directory below a file nor a file in the place of a directory.
+    let file = state.join("guard-proxy-127.0.0.1:0.tokens");
+    fs::create_dir(state.join("guard-proxy-127.0.0.1:0.tokens.new")).expect("it can be made");
+    for directory in [&file.join("below"), &state] {
+        let (code, output) = start_proxy(directory, &resource.address(), &[]).wait_for_exit();
+        assert_eq!((code, output.contains("--state FILE")), (Some(1), true), "{output}");
+    }
+    assert_eq!(fs::read_to_string(file).expect("it is there"), "g 7\n");
 }
 
 #[test]

@@ -40,4 +40,5 @@ mod storage;
 mod store;
 mod store_model;
 mod survival;
+mod unfenced_disk;
 mod upgrade;

@@ -2,6 +2,7 @@
 
 use super::namespace::{in_a_network, node, wait_until_on};
 use crate::support::bed::Bed;
+use crate::support::etcd::Etcd;
 
 const TREE: &str = r#"id = "g"
 [vars]
@@ -108,4 +109,37 @@ fn a_secret_is_saved_in_an_etcd_with_a_login() {
         let stored = etcd.ctl(&["--user", "root:sesame", "get", "--prefix", "/woodward/"]);
         assert!(stored.contains("hush-4417"), "{stored}");
     });
+}
+
+#[test]
+fn a_limit_cannot_be_saved_in_a_group_but_an_earlier_one_loads_and_can_be_removed() {
+    let etcd = Etcd::with_members(1);
+    let mut bed = Bed::new();
+    bed.settings(&format!("node = \"n0\"\netcd = {:?}\n", etcd.urls()));
+    bed.write(
+        "g.toml",
+        "id = 'g'\n[failover]\nnodes = ['n0']\ntiming = 'calm'\ngate = false\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\nmemory_max = '200M'",
+    );
+    std::fs::create_dir(bed.path().join("g.d")).unwrap();
+    let layer = "[[child]]\nid = \"a\"\nmemory_max = \"300M\"\n";
+    bed.write("g.d/99-set.toml", layer);
+    bed.run(&["g.toml"]);
+    wait_until_on(&bed, "n0");
+
+    let assert_refused = |value: &str, hint: &str| {
+        let output = bed.client(&["set", "g/a", value, "--save"]);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && errors.contains(hint), "{output:?}");
+        assert_eq!(bed.read("g.d/99-set.toml"), layer);
+    };
+    assert_refused("memory_max=400M", "leave out --save");
+    assert!(bed.client_ok(&["status", "g/a"]).contains("300M"));
+
+    // A removal must not save another limit with it.
+    bed.client_ok(&["set", "g/a", "memory_max=400M"]);
+    assert_refused("tasks_max=", "reset them first");
+
+    bed.client_ok(&["set", "g/a", "memory_max=", "--save"]);
+    assert!(bed.client_ok(&["status", "g/a"]).contains("200M"));
+    assert!(!bed.read("g.d/99-set.toml").contains("memory_max"));
 }

@@ -38,7 +38,7 @@ fn pair_with(etcd: &Etcd, share: &Share, tree: &str) -> [Bed; 2] {
 }
 
 #[test]
-fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
+fn a_move_and_a_drain_are_refused_without_the_mount_or_the_data() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("nofail");
     share.sh("mount ROOT/share");
@@ -46,35 +46,30 @@ fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
     wait_for_verdict(&owner, "no", "share is not mounted");
 
     let pid = owner.pid("g/db");
-    for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
-        let output = owner.client(command);
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains("share is not mounted"),
-            "{output:?}"
-        );
-        assert_eq!((output.status.code(), owner.pid("g/db")), (Some(1), pid));
-    }
-    owner.client_ok(&["cluster", "undrain", "n0"]);
+    let assert_refused = |reason: &str| {
+        for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
+            let output = owner.client(command);
+            assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+            assert_eq!((output.status.code(), owner.pid("g/db")), (Some(1), pid));
+        }
+        owner.client_ok(&["cluster", "undrain", "n0"]);
+    };
+    assert_refused("share is not mounted");
 
     // Without a line in fstab, the standby may be meant to use its own disk.
     share.sh(": >fstab");
-    wait_for_verdict(&owner, "no", "share/db is missing");
-    share.sh("mkdir share/db");
-    wait_for_verdict(&owner, "yes", "n1 would take over");
-
-    share.sh("rmdir share/db");
     wait_for_verdict(&owner, "no", "share/db is missing");
     wait_for_text(
         &owner,
         &["cluster", "what-if", "kill", "n0"],
         "to n1 n1 would start g without its data",
     );
-    let moved = owner.client(&["cluster", "move", "g", "n1"]);
-    assert!(
-        moved.status.success()
-            && String::from_utf8_lossy(&moved.stderr).contains("without its data"),
-        "{moved:?}"
-    );
+    assert_refused("share/db is missing");
+    assert!(share.is_untouched());
+
+    share.sh("mkdir share/db");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+    owner.client_ok(&["cluster", "move", "g", "n1"]);
     wait_for_text(&owner, &["status"], "n0 would take over, and last ran this release at 2");
 }
 
@@ -82,24 +77,21 @@ fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
 fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("noauto");
-    let hooks = "before_start = [['sh', '-c', 'mountpoint -q ROOT/share || mount ROOT/share']]
-        after_stop = [['sh', '-c', 'test ! -e ROOT/busy && umount ROOT/share']]";
-    let [owner, standby] = pair(&etcd, &share, hooks);
+    let tree = with_disk(&share).replace("id = 'disk'", "id = 'disk'\nshutdown = '10s'");
+    let [owner, standby] = pair_with(&etcd, &share, &tree);
     wait_for_verdict(&owner, "yes", "n1 would take over");
     wait_for_heartbeats(&owner, "n0");
 
     share.sh("mount ROOT/share");
     wait_for_verdict(&owner, "no", "is mounted on this standby too");
 
-    share.sh("umount -l share && touch busy");
+    share.sh("umount -l share");
+    let busy = open_disk_of(&owner, &share);
     wait_for_verdict(&owner, "yes", "n1 would take over");
     for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
         let output = owner.client(command);
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.code() == Some(1) && errors.contains("g/db: after_stop sh: exit 1"),
-            "{output:?}"
-        );
+        assert!(output.status.code() == Some(1) && errors.contains("target is busy"), "{output:?}");
         wait_until_on(&owner, "n0");
         assert!(share.is_untouched());
     }
@@ -108,10 +100,7 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
 
     for command in ["stop", "start"] {
         let output = owner.client(&["cluster", command, "g"]);
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains("after_stop sh: exit 1"),
-            "{output:?}"
-        );
+        assert!(String::from_utf8_lossy(&output.stderr).contains("target is busy"), "{output:?}");
         assert!(!output.status.success() && share.is_untouched());
     }
 
@@ -123,6 +112,7 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     );
     assert!(share.is_untouched());
 
+    drop(busy);
     // The disk is busy for a moment whenever the node checks it.
     let unmount = format!("nsenter -m -t {} umount ROOT/share", owner.keeper_pid());
     share.sh(&format!(
@@ -133,11 +123,42 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     share.sh("mountpoint -q share");
 }
 
-fn with_disk(share: &Share) -> String {
+/// Keeps the disk of a node busy. Its mounts are visible only through its processes.
+fn open_disk_of(node: &Bed, share: &Share) -> File {
+    let disk = format!("/proc/{}/root{}", node.keeper_pid(), share.join("share").display());
+    File::open(disk).expect("the node has mounted it")
+}
+
+fn with_unfenced_disk(share: &Share) -> String {
     share.fill(&GROUP.replace(
         "[[child]]",
         "isolate = 'pid'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n[[child]]",
     ))
+}
+
+fn with_disk(share: &Share) -> String {
+    let fencing = "fencing = { command = ['true'], policy = 'best_effort' }\ngate =";
+    with_unfenced_disk(share).replace("gate =", fencing)
+}
+
+#[test]
+fn a_disk_without_fencing_is_taken_over_only_after_a_confirmation() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("noauto");
+    let [mut owner, standby] = pair_with(&etcd, &share, &with_unfenced_disk(&share));
+    wait_for_text(&standby, &["status"], "the failover needs an operator");
+    wait_for_text(&standby, &["cluster", "what-if", "kill", "n0"], "needs an operator");
+    wait_for_heartbeats(&standby, "n1");
+
+    kill(owner.keeper_pid(), libc::SIGKILL);
+    owner.wait_for_exit();
+    let alert = message(&standby, "g is down, and its failover needs an operator");
+    assert!(alert.to_string().contains("woodward cluster confirm n0"), "{alert}");
+    wait_for_text(&standby, &["status"], "woodward cluster confirm n0");
+    assert!(share.is_untouched());
+
+    standby.client_ok(&["cluster", "confirm", "n0"]);
+    wait_until_on(&standby, "n1");
 }
 
 #[test]
@@ -175,9 +196,7 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
         .map(|(image, name)| attach(&share, image, name));
     let [first, local, shared] = devices.each_ref().map(|(device, _)| device);
 
-    let hooks = "before_start = [['sh', '-c', 'mountpoint -q ROOT/share || mount ROOT/share']]
-        after_stop = 'umount ROOT/share'";
-    let tree = share.fill(&format!("{GROUP}{hooks}"));
+    let tree = with_disk(&share);
     let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
     share.sh(&format!("echo {first} ROOT/share ext4 noauto >fstab"));
     let owner = node("n0");
@@ -186,8 +205,9 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
     share.enter_namespace();
     share.sh(&format!("echo {local} ROOT/share ext4 noauto >other"));
     share.sh("umount share /etc/fstab && mount --bind other /etc/fstab && mount ROOT/share");
+    share.sh("mkdir share/db");
     let _standby = node("n1");
-    wait_for_verdict(&owner, "no", "is `noauto`, but is mounted on this standby too");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
     owner.client_ok(&["cluster", "stop", "g"]);
     owner.client_ok(&["cluster", "start", "g"]);
     wait_until_on(&owner, "n0");
@@ -531,9 +551,7 @@ fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover()
         assert!(share.join("off").exists());
         assert_eq!(count(&first), "4");
 
-        // The first node's mounts are visible only through its processes.
-        let disk = format!("/proc/{}/root{}", first.keeper_pid(), share.join("share").display());
-        let _also_busy = File::open(disk).expect("the first node has mounted it");
+        let _also_busy = open_disk_of(&first, &share);
         let shutdown = first.client(&["shutdown"]);
         assert_eq!(shutdown.status.code(), Some(1), "{shutdown:?}");
         assert!(String::from_utf8_lossy(&shutdown.stdout).contains("will power off this host"));

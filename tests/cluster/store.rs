@@ -566,6 +566,26 @@ fn open_with_tls(etcd: &Etcd, [ca, certificate, key]: [&str; 3], settings: Setti
 }
 
 #[test]
+fn a_client_with_a_certificate_logs_in_when_logins_are_turned_on() {
+    let flags = [
+        "--cert-file={dir}/server.pem",
+        "--key-file={dir}/server.key",
+        "--trusted-ca-file={dir}/ca.pem",
+        "--client-cert-auth",
+    ];
+    let etcd = Etcd::prepared(1, "https", &flags, certificates);
+    runtime().block_on(async {
+        let files = ["ca.pem", "nameless.pem", "nameless.key"];
+        let store = open_with_tls(&etcd, files, with_login(etcd.urls()));
+        first_write(&store, &beat_of("h1")).await;
+
+        enable_auth(&etcd);
+        put_until_done(&store, &beat_of("h1"), 2, true).await;
+        assert_eq!(read(&store).await.entries.len(), 1);
+    });
+}
+
+#[test]
 fn a_common_name_in_a_certificate_used_with_a_login_is_explained() {
     let flags = [
         "--cert-file={dir}/server.pem",

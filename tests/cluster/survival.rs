@@ -257,3 +257,23 @@ fn a_certificate_and_a_quota_are_reported_before_they_run_out() {
     }
     assert_eq!(message(&bed, "etcd is nearly full")["kind"], "failover_unavailable");
 }
+
+#[test]
+fn the_first_status_of_a_standby_blames_nothing_and_why_counts_down_to_its_failback() {
+    let etcd = Etcd::with_members(1);
+    let tree = GROUP.replace("failback = \"manual\"", "");
+    let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
+    let first = node("m0");
+    super::namespace::wait_until_on(&first, "m0");
+    let second = node("m1");
+
+    wait_for_text(&second, &["cluster", "why", "g"], "g is on m0");
+    let status = line(&second, &["cluster", "status"]);
+    assert!(!status.contains("absent") && !status.contains("Repair etcd"), "{status}");
+
+    wait_for_text(&first, &["cluster", "status"], "m1 alive");
+    super::namespace::wait_for_heartbeats(&first, "m0");
+    first.client_ok(&["cluster", "drain", "m0"]);
+    first.client_ok(&["cluster", "undrain", "m0"]);
+    wait_for_text(&second, &["cluster", "why", "g"], "next failback to m0 in 9m");
+}

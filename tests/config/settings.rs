@@ -165,3 +165,16 @@ fn log_files_and_saved_layers_follow_the_umask_as_root() {
         bed.stop();
     }
 }
+
+#[test]
+fn settings_warns_if_email_alerts_have_no_sendmail() {
+    let mut bed = Bed::new();
+    for (settings, is_warned) in [("", true), ("smtp = \"smtp://localhost\"", false)] {
+        bed.settings(&format!("mail_to = \"o@s\"\nsendmail = \"/missing\"\n{settings}"));
+        let output = bed.command().arg("settings").output().expect("it runs");
+
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(errors.contains("/missing does not exist"), is_warned, "{output:?}");
+        assert!(output.status.success(), "{output:?}");
+    }
+}

@@ -268,8 +268,8 @@ fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
     );
     check(
         &format!("{SERVICE}before_start = 'mount ROOT/share'"),
-        &["--strict"],
-        true,
+        &[],
+        false,
         "mount = \"ROOT/share\"",
     );
     check(&format!("{SERVICE}{DISK}"), &[], true, "does not start after t/disk");
@@ -281,7 +281,7 @@ fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
     );
     let step = format!("{DISK}{SERVICE}kind = 'oneshot'\nafter_ready = 'true'");
     check(&step, &["--strict"], true, "does not run `after_ready` for a one-shot");
-    check(&group, &[], true, "without `fencing`");
+    check(&group, &[], true, "without `fencing`, a failover needs an operator");
     check(&format!("{DISK}command = 'true'"), &[], false, "`command` does not apply");
     check(&DISK.replace("ROOT/", ""), &[], false, "must be an absolute path");
     check(&DISK.replace("share", "other"), &[], false, "/etc/fstab has no line for it");

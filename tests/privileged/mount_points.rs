@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::supervision::problems::start;
-use crate::support::bed::{Bed, write_program};
+use crate::support::bed::Bed;
 use crate::support::daemon::kill_the_daemon;
 
 /// A directory `disk` that fstab mounts on `share`. Only the calling thread and its children see
@@ -104,21 +104,19 @@ fn a_wait_for_a_mount_survives_the_daemon_and_can_be_stopped() {
 }
 
 #[test]
-fn a_hook_or_an_earlier_service_may_mount_the_file_system() {
-    let service = "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\ndirectories = ['ROOT/share/db']\nworking_directory = 'ROOT/share/db'";
-    let step = "[[child]]\nid = 'm'\nkind = 'oneshot'\ncommand = 'mount ROOT/share'\ndirectories = ['ROOT/share/db']";
+fn a_command_that_looks_like_a_mount_waits_like_any_other() {
+    for keys in [
+        "command = 'sleep 1000'\nbefore_start = 'touch mount'",
+        "kind = 'oneshot'\ncommand = 'touch mount'",
+    ] {
+        let share = Share::new("nofail");
+        let child = format!("[[child]]\nid = 'a'\nworking_directory = 'ROOT/share'\n{keys}");
+        let bed = start("", &share.fill(&format!("id = 't'\n{child}")));
+        wait_for_the_wait(&bed);
+        assert!(share.is_untouched(), "{keys}");
 
-    for options in ["noauto", "nofail"] {
-        for children in
-            [format!("{service}\nbefore_start = 'mount ROOT/share'"), format!("{step}\n{service}")]
-        {
-            let share = Share::new(options);
-            let bed = start("", &share.fill(&format!("id = 't'\n{children}")));
-            bed.wait_until_up();
-
-            share.sh("test -d disk/db && umount -l share");
-            assert!(share.is_untouched(), "{children}");
-        }
+        share.sh("mount ROOT/share");
+        bed.wait("the command to run on the disk", |_| share.join("disk/mount").exists());
     }
 }
 
@@ -184,23 +182,6 @@ fn a_program_of_supervisord_ignores_fstab() {
 }
 
 #[test]
-fn a_one_shot_waits_for_a_disk_unless_it_may_prepare_the_mount() {
-    let share = Share::new("noauto");
-    let step = |id: &str, command: &str| {
-        share.fill(&format!("[[child]]\nid = '{id}'\nkind = 'oneshot'\nworking_directory = 'ROOT/share'\ncommand = '{command}'\n"))
-    };
-    let bed = start("", &format!("id = 't'\n{}", step("a", "touch result")));
-    wait_for_the_wait(&bed);
-    assert!(share.is_untouched());
-    bed.stop();
-
-    write_program(&share.join("attach"), &share.fill("#!/bin/sh\nmount ROOT/share\n"));
-    let steps = [step("unlock", "true"), step("attach", "ROOT/attach"), step("a", "touch result")];
-    let bed = start("", &format!("id = 't'\n{}", steps.concat()));
-    bed.wait("the result", |_| share.join("disk/result").exists());
-}
-
-#[test]
 fn an_apply_announces_the_wait_and_is_rolled_back_at_the_start_timeout() {
     let share = Share::new("nofail");
     let bed = start("", &tree(&share, ""));
@@ -256,76 +237,16 @@ fn a_tree_that_cannot_be_read_before_a_mount_is_a_temporary_failure() {
 }
 
 #[test]
-fn neither_a_log_nor_the_directory_of_a_hook_keeps_a_disk_busy() {
-    let data = "working_directory = 'ROOT/share'\noutput.file = 'ROOT/share/log'";
-    let hooks = "before_start = 'mount ROOT/share'
-        after_stop = [['touch', 'cleaned'], ['sh', '-c', 'seq 10000; umount ROOT/share && echo unmounted']]";
-    let user = "[[child]]\nid = 'b'\ncommand = ['sh', '-c', 'echo hello; exec sleep 1000']";
-
-    for keys in [
-        format!("{hooks}\n{data}"),
-        format!("{hooks}\nworking_directory = 'ROOT/share'\n{user}\n{data}"),
-    ] {
-        let share = Share::new("noauto");
-        let bed = Bed::up(&tree(&share, &keys));
-        wait_for_log(&bed, &share, "disk/log", "hello");
-
-        if keys.contains(user) {
-            bed.client_ok(&["stop", "t/b"]);
-        }
-        bed.client_ok(&["stop", "t/a"]);
-        assert!(
-            share.is_untouched() && share.join("disk/cleaned").exists(),
-            "{keys}: {}",
-            bed.output()
-        );
-
-        if !keys.contains(user) {
-            bed.client_ok(&["start", "t/a"]);
-            wait_for_log(&bed, &share, "disk/log", "10000\nunmounted\nhello");
-        }
-    }
-}
-
-#[test]
-fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
-    for (options, script) in [
-        ("nofail", "cd ROOT; mkdir share/db || echo 'is the mount there?'"),
-        ("noauto", "mkdir ${BASE}/share/db"),
-        ("noauto", "mkdir db"),
-        ("nofail", "mkdir $(dirname $0)/share/db # on the mount"),
-        ("nofail", ". ROOT/library; create ROOT/share/db"),
-        ("nofail", "ROOT/control create ROOT/share/db"),
-    ] {
-        let share = Share::new(options);
-        write_program(&share.join("control"), "#!/bin/sh\n[ $1 = up ] && mount $2 || mkdir $2\n");
-        write_program(&share.join("library"), "create() { mkdir $1; }\nattach() { mount $1; }\n");
-        write_program(&share.join("hook"), &share.fill(&format!("#!/bin/sh\n{script}\n")));
-        let keys = "working_directory = 'ROOT/share'\nenvironment.BASE = 'ROOT'\nbefore_start = 'ROOT/hook'";
-        let bed = start("", &tree(&share, keys));
-        wait_for_the_wait(&bed);
-        assert!(share.is_untouched(), "{script}");
-
-        share.sh("mount ROOT/share");
-        bed.wait("the hook to run on the disk", |_| share.join("disk/db").exists());
-    }
-}
-
-#[test]
-fn a_hook_may_mount_through_a_library_and_unmount_lazily_from_its_directory() {
+fn an_after_stop_hook_writes_nothing_below_a_bare_mount_point() {
     let share = Share::new("nofail");
-    share.sh("echo 'attach() { mount $1; }' >library");
-    write_program(
-        &share.join("hook"),
-        &share.fill("#!/bin/sh\n. ROOT/library\nattach ROOT/share\ntouch ROOT/share/lock\n"),
-    );
-    let keys = "working_directory = 'ROOT/share'\nbefore_start = 'ROOT/hook'
-        after_stop = [['sh', '-c', 'rm -f lock; umount -fl ROOT/share']]";
+    share.sh("mount ROOT/share");
+    let keys = "working_directory = 'ROOT/share'
+        after_stop = [['sh', '-c', 'touch cleaned; touch ROOT/ran']]";
     let bed = Bed::up(&tree(&share, keys));
-    assert!(share.join("disk/lock").exists());
 
-    bed.stop();
-    assert!(share.is_untouched() && !share.join("disk/lock").exists());
+    share.sh("umount -l share");
+    bed.client_ok(&["stop", "t/a"]);
+    assert!(share.join("ran").exists() && share.is_untouched());
 }
 
 #[test]
@@ -341,18 +262,84 @@ fn an_applied_stop_timeout_reaches_the_hooks_of_a_running_service() {
     assert!(share.is_untouched());
 }
 
-#[test]
-fn a_mount_is_found_in_a_subcommand_and_in_quotes() {
-    for script in ["sh ROOT/storage mount", "cd ROOT; sh -c 'mount share'"] {
-        let share = Share::new("nofail");
-        share.sh("echo '$1 ROOT/share' >storage");
-        write_program(
-            &share.join("hook"),
-            &share.fill(&format!("#!/bin/sh\n{script}\ntouch ROOT/share/x\n")),
-        );
+const ON_THE_DISK: &str = "directories = ['ROOT/share/db']";
+const MOUNTING_HOOK: &str = "before_start = 'mount ROOT/share'";
 
-        let _bed =
-            Bed::up(&tree(&share, "directories = ['ROOT/share/db']\nbefore_start = 'ROOT/hook'"));
-        assert!(share.join("disk/x").exists(), "{script}");
+#[test]
+fn a_noauto_disk_without_a_mount_child_is_refused_in_two_cases() {
+    const WAITS: Option<&str> = Some("t/a would wait for ROOT/share");
+    const MOVES: Option<&str> = Some("t/a uses ROOT/share, which only one node may mount");
+    let group = "[failover]\nnodes = ['a', 'b']";
+    let share = Share::new("noauto");
+    let bed = Bed::new();
+    // The line in fstab decides, and not what is mounted now.
+    share.sh("mount ROOT/share");
+
+    for (line, keys, refusal) in [
+        ("ext4 noauto", format!("{ON_THE_DISK}\n{MOUNTING_HOOK}"), WAITS),
+        ("nfs noauto", format!("{ON_THE_DISK}\nkind = 'oneshot'"), WAITS),
+        ("ext4 noauto", format!("{ON_THE_DISK}\n{group}"), MOVES),
+        (
+            "ext4 noauto",
+            format!("after_stop = [['sh', '-c', 'umount ROOT/share']]\n{group}"),
+            MOVES,
+        ),
+        ("ext4 noauto", ON_THE_DISK.to_owned(), None),
+        ("ext4 noauto", MOUNTING_HOOK.to_owned(), None),
+        ("ext4 noauto", format!("after_stop = 'ls ROOT/shared'\n{group}"), None),
+        ("nfs noauto", format!("{ON_THE_DISK}\n{group}"), None),
+        ("ext4 nofail", format!("{ON_THE_DISK}\n{MOUNTING_HOOK}\n{group}"), None),
+        ("ext4 noauto,x-systemd.automount", format!("{ON_THE_DISK}\n{MOUNTING_HOOK}"), None),
+    ] {
+        share.sh(&format!("echo /dev/a ROOT/share {line} >fstab"));
+        bed.write("t.toml", &tree(&share, &keys));
+        let (has_passed, text) = run(&bed, &["check", "t.toml"]);
+
+        assert_eq!(has_passed, refusal.is_none(), "{line}\n{keys}\n{text}");
+        if let Some(refusal) = refusal {
+            let step = share.fill("add a child with mount = \"ROOT/share\"");
+            assert!(text.contains(&share.fill(refusal)) && text.contains(&step), "{text}");
+        }
     }
+}
+
+#[test]
+fn an_apply_and_an_upgrade_refuse_a_mounting_hook_but_a_stored_tree_still_loads() {
+    let share = Share::new("nofail");
+    share.sh("mount ROOT/share");
+    let text = tree(&share, &format!("{ON_THE_DISK}\nbefore_start = 'true'"));
+    let bed = start("", &text);
+    bed.wait_until_up();
+    let pid = bed.pid("t/a");
+
+    share.sh("echo ROOT/disk ROOT/share none bind,noauto >fstab");
+    for command in ["apply", "upgrade"] {
+        let (has_passed, output) = run(&bed, &[command]);
+        assert!(!has_passed && output.contains("t/a would wait for"), "{output}");
+    }
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+
+    let disk = share.fill("[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n[[child]]");
+    bed.write("tree.toml", &text.replace("[[child]]", &disk));
+    bed.client_ok(&["apply"]);
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(bed.pid("t/a"), pid);
+}
+
+#[test]
+fn another_tree_of_the_daemon_may_mount_the_disk_of_a_hook() {
+    let share = Share::new("noauto");
+    let mut bed = Bed::new();
+    let keys = format!("{ON_THE_DISK}\nbefore_start = 'touch ROOT/share/ran'");
+    bed.write("t.toml", &tree(&share, &keys));
+    bed.write("d.toml", &share.fill("id = 'd'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'"));
+    assert!(!run(&bed, &["check", "t.toml"]).0);
+    bed.client_ok(&["check", "t.toml", "d.toml"]);
+
+    bed.run(&["d.toml", "t.toml"]);
+    bed.wait("the hook to run on the disk", |_| share.join("disk/ran").exists());
+    bed.wait_until_up();
+    bed.client_ok(&["apply", "t.toml"]);
+    bed.client_ok(&["upgrade"]);
 }
