@@ -15,7 +15,7 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 /// The keys are memory_max, memory_high, cpu_weight, cpu_quota, tasks_max and
 /// io_weight, with values as in a tree file. The service is not restarted. The
 /// change survives daemon restarts and applies, and lasts until it is reset or
-/// woodward is stopped. Use --save to make it permanent on this host.
+/// woodward is stopped. Use --save to make it permanent, except in a failover group.
 #[derive(clap::Args)]
 pub struct Args {
     /// The service's path, or a unique suffix of it
