@@ -27,7 +27,7 @@ fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
     let (mut bed, port) = (Bed::new(), free_port());
     chown(bed.path(), Some(NOBODY), Some(NOBODY)).expect("the tests run as root");
     fs::create_dir_all(bed.path().join("releases/v1")).expect("a directory");
-    for name in ["shop.toml", "releases/v1/app.py", "nginx.conf"] {
+    for name in ["shop.toml", "releases/v1/app.py", "releases/v1/nginx.conf"] {
         bed.write(name, &read(&format!("examples/web-stack/{name}")));
     }
     let variables =
@@ -38,23 +38,42 @@ fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
             bed.client(&["is-up"]).status.success()
         });
     };
-    let order = |number: u32| {
+    let get = |page: &str| {
         let response = Command::new("curl")
-            .args(["-sf", "--noproxy", "*", &format!("http://127.0.0.1:{port}/")])
+            .args(["-sf", "--noproxy", "*", &format!("http://127.0.0.1:{port}/{page}")])
             .output();
-        let body =
-            String::from_utf8(response.expect("curl starts").stdout).expect("the response is text");
-        assert_eq!(body, format!("order {number}\n"), "{}", bed.output());
+        String::from_utf8(response.expect("curl starts").stdout).expect("the response is text")
+    };
+    let order = |number: u32| {
+        assert_eq!(get(""), format!("order {number}\n"), "{}", bed.output());
         bed.wait("a worker", |bed| bed.output().contains(&format!("shipped order {number}")));
     };
     wait_until_up(&bed);
     order(1);
 
-    let (app, proxy) = (bed.pid("shop/app"), bed.pid("shop/proxy"));
+    let (app, proxy) = (bed.pid("shop/app0"), bed.pid("shop/proxy"));
     bed.client_ok(&["restart", "db"]);
     wait_until_up(&bed);
     order(2);
-    assert_eq!((bed.pid("shop/app"), bed.pid("shop/proxy")), (app, proxy));
+    assert_eq!((bed.pid("shop/app0"), bed.pid("shop/proxy")), (app, proxy));
+
+    let deploy = |release: &str, file: &str, from: &str, to: &str| {
+        fs::create_dir(bed.path().join("releases").join(release)).expect("a directory");
+        for name in ["app.py", "nginx.conf"] {
+            let text = bed.read(&format!("releases/v1/{name}"));
+            let text = if name == file { text.replace(from, to) } else { text };
+            bed.write(&format!("releases/{release}/{name}"), &text);
+        }
+        bed.client(&["apply", &format!("--var=release={release}"), "--rollback"]).status.code()
+    };
+    let edit = "location = /edition { return 200 second; } location /";
+    assert_eq!(deploy("v2", "nginx.conf", "location /", edit), Some(0));
+    bed.wait("the reload", |_| get("edition") == "second");
+    assert_eq!(deploy("typo", "nginx.conf", "location /", "locaton /"), Some(1));
+    let survivor = bed.pid("shop/app1");
+    assert_eq!(deploy("broken", "app.py", "def application", "def misspelled"), Some(1));
+    assert_eq!((bed.pid("shop/app1"), bed.pid("shop/proxy")), (survivor, proxy));
+    assert_eq!(get("edition"), "second");
 
     let other_port = free_port();
     bed.client_ok(&["apply", &format!("--var=port={other_port}")]);

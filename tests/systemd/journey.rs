@@ -14,7 +14,7 @@ const DISK: [&str; 3] = ["/home", "/usr/local", "/var/lib/systemd/linger"];
 /// Gives the database's user a new password, restarts its clients with it, and makes PostgreSQL
 /// require it.
 const NEW_PASSWORD: &str = r#"password=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
-echo "ALTER ROLE CURRENT_USER PASSWORD '$password'" | woodward exec app -- psql
+echo "ALTER ROLE CURRENT_USER PASSWORD '$password'" | woodward exec app0 -- psql
 (umask 077; echo "PGPASSWORD=$password" > shop.env)
 woodward apply shop.toml
 sed -i s/peer/scram-sha-256/ data/db/pg_hba.conf
@@ -121,7 +121,8 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
 
     let release = |name: &str, edit: &str| {
         host.run(&format!(
-            "mkdir -p releases/{name}; sed '{edit}' releases/v1/app.py >releases/{name}/app.py"
+            "mkdir -p releases/{name}; cp releases/v1/nginx.conf releases/{name}
+            sed '{edit}' releases/v1/app.py >releases/{name}/app.py"
         ));
     };
     let database = || host.run("head -n 1 data/db/postmaster.pid");
