@@ -164,7 +164,7 @@ fn a_retry_from_a_release_that_was_never_applied_leaves_the_last_good_instance()
     let survivor = fail_deploy(&bed);
     let assert_halted = |bed: &Bed| {
         // This also waits until the first instance has been ready for a while.
-        bed.client(&["is-up", "app0", "--wait", "1m"]);
+        bed.client_ok(&["is-up", "app0", "--wait", "1m"]);
         assert_eq!((bed.state("t/app0"), bed.state("t/app1")), ("up".into(), "up".into()));
         assert_eq!(bed.pid("t/app1"), survivor);
     };
@@ -178,6 +178,9 @@ fn a_retry_from_a_release_that_was_never_applied_leaves_the_last_good_instance()
     bed.client_ok(&["upgrade"]);
     assert_halted(&bed);
     bed.client_ok(&["restart", "app0"]);
+    assert_halted(&bed);
+    bed.client_ok(&["stop", "app0"]);
+    bed.client_ok(&["start", "app0"]);
     assert_halted(&bed);
 
     bed.client_ok(&["apply"]);

@@ -42,6 +42,8 @@ pub(crate) struct RollingRestart {
     canary: Option<ChildIndex>,
     /// The children at which the rolling restart has halted. Their further starts are retries.
     halted_at: BTreeSet<ChildIndex>,
+    /// The child whose retry holds up the rolling restart. Stopping that child does not change it.
+    held_by: Option<ChildIndex>,
     /// The guarded generation that is next.
     guarded: Option<Gen>,
     /// The token of the apply, kept until the rolling restart has finished or stalled.
@@ -146,7 +148,13 @@ impl Engine {
         if self.roll_holders.remove(&generation)
             && let Some(&child_index) = self.generations.get(&generation)
         {
-            self.wake(self.child[child_index].node);
+            let node_index = self.child[child_index].node;
+            if let Some(roll) = &mut self.nodes[node_index].roll
+                && roll.held_by == Some(child_index)
+            {
+                roll.held_by = None;
+            }
+            self.wake(node_index);
         }
     }
 
@@ -317,6 +325,7 @@ impl Engine {
             awaited,
             canary,
             halted_at: BTreeSet::new(),
+            held_by: None,
             guarded: None,
             token: Some(token),
             incident: self.current_incident,
@@ -414,7 +423,8 @@ impl Engine {
             if !is_still_due {
                 continue;
             }
-            if let Some(holder) = self.roll_holder(node_index) {
+            roll.held_by = roll.held_by.or_else(|| self.roll_holder(node_index));
+            if let Some(holder) = roll.held_by {
                 roll.remaining.push_front((child_index, generation));
                 roll.awaited.push(holder);
                 roll.halted_at.insert(holder);
