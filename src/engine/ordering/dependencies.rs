@@ -8,7 +8,8 @@
 //!   looks through dependents that are down or removed to the ones that depend on them.
 //! * A waiting child may start when no [declared dependency](super::declared) holds it back,
 //!   **and** no transitive dependent (under `one_for_all`, no sibling) is marked and still running.
-//!   A child thus never starts while a dependent still has to stop.
+//!   The exception is a crashed service under `one_for_one`, which a dependent may need for its
+//!   stop.
 //!
 //! A crash marks the running members of its restart group and makes the others wait, so overlapping
 //! groups merge automatically. If a marked child exits by itself, that counts as its stop. An
@@ -195,9 +196,22 @@ impl Engine {
         // The start of a one-shot that has already run has no process that could meet a dependent.
         node.marked > 0
             && self.child[child_index].history.trial != Trial::AlreadyRun
+            && !self.restarts_beside_dependents(node_index, child_index)
             && self.dependents(child_index).iter().any(|&dependent| {
                 self.child[dependent].mark && self.child[dependent].state.is_live()
             })
+    }
+
+    /// Returns whether the start replaces a failed run under `one_for_one`. Such a restart leaves
+    /// the dependents alone, so it does not matter that one of them is stopping for another reason.
+    fn restarts_beside_dependents(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        let (node, child) = (&self.nodes[node_index], &self.child[child_index]);
+        let has_failed = child.history.reason.is_some_and(|reason| !reason.is_normal());
+        let is_planned = node.swap.is_some() || child.history.trial == Trial::Next;
+        // The start of a job or of an external child brings up nothing that a dependent could use.
+        let is_service = !child.summary.job && !self.is_external(child_index);
+
+        node.sup.strategy == Strategy::OneForOne && is_service && has_failed && !is_planned
     }
 
     pub(crate) fn edges(

@@ -47,6 +47,22 @@ fn a_follower_restarts_once_when_all_its_lost_dependencies_are_back() {
 }
 
 #[test]
+fn a_dependency_that_crashes_during_the_stop_of_its_follower_restarts_at_once() {
+    check_site(
+        "c: stop => ask c 5000
+         n signal 9 => restart n 1, start n
+         c exit 0 => reply ok",
+    );
+    check_site(
+        "m: restart => restart m 0, ask c 5000
+         n signal 9 => restart n 1, start n
+         c exit 0 => ask m 5000
+         m exit 0 => start m
+         m ready => reply ok, start c",
+    );
+}
+
+#[test]
 fn a_planned_restart_stops_the_follower_first() {
     for verb in ["restart", "restart only"] {
         check_site(&format!(
