@@ -271,12 +271,7 @@ impl<'a> Chain<'a> {
                     .filter(|fact| fact.incident == failure.incident || is_its_end(fact))
                     .collect()
             }
-            None => {
-                let earlier = exit_under_hold(run, path, incident).map(|exit| exit.incident);
-                run.iter()
-                    .filter(|fact| fact.incident == incident || Some(fact.incident) == earlier)
-                    .collect()
-            }
+            None => events_of_incident(run, path, incident),
         };
 
         let chain = Chain { path, events, ..Chain::default() };
@@ -397,7 +392,10 @@ impl<'a> Chain<'a> {
 
     /// Returns the names of the children below the path that were restarted, in order.
     fn restarted_children(&self) -> Vec<&'a str> {
-        if !self.events.iter().any(|fact| fact.has_kind(EventKind::Restart)) {
+        // A restart that is not counted has no `restart` event.
+        let is_decision =
+            |fact: &&FactLine| fact.has_kind(EventKind::Restart) || is_uncounted_failure(fact);
+        if !self.events.iter().any(is_decision) {
             return Vec::new();
         }
         let started = self
@@ -517,6 +515,63 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
 }
 
+/// Returns the events of an incident that explain the last change at or below `path`.
+fn events_of_incident<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Vec<&'a FactLine> {
+    if let Some(failure) = failure_within_incident(run, path, incident) {
+        let is_part = |fact: &&FactLine| {
+            fact.seq >= failure.seq && [incident, failure.incident].contains(&fact.incident)
+        };
+        return run.iter().filter(is_part).collect();
+    }
+
+    let earlier = exit_under_hold(run, path, incident).map(|exit| exit.incident);
+    run.iter().filter(|fact| fact.incident == incident || Some(fact.incident) == earlier).collect()
+}
+
+/// Returns the failure of another service that has last affected `path`, if its restart was filed
+/// under the `incident` of a dependency that is not its cause.
+fn failure_within_incident<'a>(
+    run: &'a [FactLine],
+    path: &str,
+    incident: u64,
+) -> Option<&'a FactLine> {
+    let events = || run.iter().filter(|fact| fact.incident == incident);
+
+    // The path is affected if it contains the failed service, or has restarted together with it.
+    let last_sibling_restart = events().rfind(|fact| {
+        fact.has_kind(EventKind::DraggedAlong)
+            && (is_within(path, &fact.path) || is_within(&fact.path, path))
+    });
+    let has_restarted_with = |blame: &FactLine| {
+        last_sibling_restart.is_some_and(|fact| {
+            fact.seq > blame.seq && fact.event() == EventData::DraggedAlong { with: &blame.path }
+        })
+    };
+    let blame = events().rfind(|fact| {
+        let is_below = fact.path != path && is_within(&fact.path, path);
+        is_uncounted_failure(fact) && (is_below || has_restarted_with(fact))
+    })?;
+    excused_failure(run, blame)
+}
+
+/// Returns whether a dependency has kept a failure off the restart count without being its cause.
+fn is_uncounted_failure(fact: &FactLine) -> bool {
+    fact.has_kind(EventKind::DependencyDown) && fact.keeps_own_cause()
+}
+
+/// Returns the event that began the failure which `blame` has kept off the restart count.
+fn excused_failure<'a>(run: &'a [FactLine], blame: &FactLine) -> Option<&'a FactLine> {
+    let ends = || {
+        run.iter()
+            .filter(|fact| fact.path == blame.path && fact.incident != 0)
+            .filter(|fact| fact.seq < blame.seq && fact.is_unrequested_end())
+    };
+
+    // A hung run has two such events, of which the first names the failed check.
+    let generation = ends().next_back()?.generation;
+    ends().find(|fact| fact.generation == generation)
+}
+
 /// Returns the last failure of `path`, if a dependency has kept it off the restart count without
 /// being its cause, and nothing but its restart has happened since.
 fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
@@ -526,15 +581,12 @@ fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a Fact
         return None;
     }
 
-    // A hung run has two such events, of which the first names the failed check.
-    let generation =
-        own().rfind(|fact| fact.seq < blame.seq && fact.is_unrequested_end())?.generation;
-    let failure = own().find(|fact| fact.generation == generation && fact.is_unrequested_end())?;
+    let failure = excused_failure(run, blame)?;
 
     let is_change = |fact: &FactLine| match fact.meaning() {
         Meaning::Command(_) | Meaning::Changed(_) | Meaning::WithSibling => true,
         Meaning::Failure(_) | Meaning::NormalExit | Meaning::StopRequest { .. } => {
-            fact.generation != generation
+            fact.generation != failure.generation
         }
         _ => false,
     };

@@ -131,6 +131,33 @@ fn an_exit_that_is_charged_to_an_unhealthy_dependency_afterwards_is_named_once()
 }
 
 #[test]
+fn a_hang_after_the_restart_of_a_dependency_is_the_cause_for_all_that_it_restarts() {
+    let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
+    let hang = fact(14_000, channel, 2, "sick", "its health check failed: timed out");
+    let mut facts = [
+        fact(0, "acs/naming", 1, "ended", "ended: exit 1").with("exit", "exit 1"),
+        fact(300, "acs/naming", 4, "ready", "ready"),
+        FactLine { incident: 0x7f3b, ..hang },
+        fact(14_000, channel, 0, "dependency_down", "the failure is not counted")
+            .with("dependency", "acs/naming")
+            .with("keeps_cause", true),
+        fact(14_000, logger, 3, "dragged_along", "restarts together with channel")
+            .with("with", channel),
+        fact(15_000, channel, 5, "ready", "ready"),
+        fact(15_500, logger, 6, "ready", "ready"),
+    ];
+    for (seq, fact) in (1..).zip(&mut facts) {
+        fact.seq = seq;
+    }
+
+    for path in ["acs", "acs/logging", channel, logger] {
+        let known = Known { path, facts: &facts, rows: &[], lines: &[], now: AT, zone: 0 };
+        let answer = explain(&known).answer;
+        assert!(answer.ends_with("failed its health check"), "{answer}");
+    }
+}
+
+#[test]
 fn a_restart_is_explained_from_cause_to_effect() {
     let lines = [
         line("acs/logging/channel", 2, AT - 1000, "event queue 4127 entries"),
