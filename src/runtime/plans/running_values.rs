@@ -63,9 +63,9 @@ impl Handle {
         self.applied.load().command_of(generation).map(<[String]>::to_vec)
     }
 
-    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked, except those that
-    /// the file computes from others. This parses the tree again, which is slow for a large
-    /// one.
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. It leaves out what
+    /// the files compute from other variables, and their lists, which are building blocks of
+    /// commands and children. This parses the tree again, which is slow for a large one.
     pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
         let applied = self.applied.load_full();
         let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
@@ -73,7 +73,8 @@ impl Handle {
         };
         let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
         let variables = tree::read_without_keys(&source.file, &options).variables.into_iter();
-        let variables = variables.filter(|known| known.literal || !known.in_file);
+        let variables =
+            variables.filter(|known| !known.in_file || (known.literal && !known.is_list));
         variables
             .map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value)))
             .collect()
