@@ -33,6 +33,7 @@ from acs_calls import (
     resolve,
     running_components,
 )
+from acs_cleanups import Clients, report, run_cleanups
 
 # The argument of a container's `shutdown` that makes it exit with 0.
 EXIT = 2 << 8
@@ -63,6 +64,19 @@ def released_components(name: str) -> list[str]:
         return releases_file(name).read_text().splitlines()
     except FileNotFoundError:
         return []
+
+
+def exit_file(name: str) -> Path:
+    """The file has the name of a container that has exited with 0, although the tree did not stop it."""
+    return instance_directory() / "containers" / name.replace("/", ":") / "exited"
+
+
+def exited_containers() -> set[str]:
+    found = set()
+    for file in instance_directory().glob("containers/*/exited"):
+        with suppress(FileNotFoundError):
+            found.add(file.read_text())
+    return found
 
 
 def pid_file(name: str) -> Path:
@@ -101,24 +115,6 @@ def server_pid(launchers: Path, port: int) -> int:
 
 def has_exited(pid: int) -> bool:
     return not Path(f"/proc/{pid}").exists()
-
-
-def cleanup_order(running: list[Component], known: list[Component]) -> list[Component]:
-    """Puts each running component after its clients. The manager's list also links them through other containers."""
-    clients = {it.handle: it.clients for it in running + known}
-    handles: list[int] = []
-
-    def add(handle: int) -> None:
-        for client in sorted(clients.pop(handle), reverse=True):
-            if client in clients:
-                add(client)
-        handles.append(handle)
-
-    by_handle = {it.handle: it for it in running}
-    for handle in sorted(by_handle, reverse=True):
-        if handle in clients:
-            add(handle)
-    return [by_handle[handle] for handle in handles if handle in by_handle]
 
 
 def shared_components(running: list[Component], known: list[Component]) -> list[str]:
@@ -165,6 +161,8 @@ class Container:
         self.cleaned_up = self.directory / "cleaned-up"
         # This file lists the components that are released only after the exit.
         self.shared = self.directory / "shared"
+        # This file has the clients of each component when the container became ready, for a stop without that manager.
+        self.clients = self.directory / "clients.json"
 
     @staticmethod
     def load(child_id: str) -> Container:
@@ -173,7 +171,7 @@ class Container:
     def forget_last_run(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
-        remove(self.shared, releases_file(self.name))
+        remove(self.shared, self.clients, releases_file(self.name), exit_file(self.name))
 
     def save(self) -> None:
         self.forget_last_run()
@@ -221,11 +219,13 @@ class Container:
             self.adopted.write_text(str(logins(self.name)[self.name].handle))
 
     def note_ready(self) -> None:
-        # The manager does not own a component that it has reactivated for a client, and deactivates it with that client.
-        owned = []
+        known: list[Component] = []
         with suppress(CallFailed):
-            owned = [it.name for it in known_components() if it.container == self.name and MANAGER_HANDLE in it.clients]
+            known = known_components()
+        self.clients.write_text(json.dumps({it.handle: it.clients for it in known}))
 
+        # The manager does not own a component that it has reactivated for a client, and deactivates it with that client.
+        owned = [it.name for it in known if it.container == self.name and MANAGER_HANDLE in it.clients]
         draft = self.ready.with_suffix(".new")
         draft.write_text(json.dumps(owned))
         draft.replace(self.ready)
@@ -289,29 +289,46 @@ class Container:
         """Returns whether the archive's notification service is gone since the container's start."""
         return not all(monitor.exists() for name, monitor in self.noted_monitors().items() if "Archive" in name)
 
-    def release_components(self, pid: int) -> None:
-        """Makes the manager deactivate the components. It would otherwise activate them all again in the next run.
+    def noted_clients(self) -> Clients:
+        try:
+            return {int(handle): clients for handle, clients in json.loads(self.clients.read_text()).items()}
+        except (FileNotFoundError, ValueError):
+            return {}
 
-        The manager gets one request at a time, and none once the process has exited. With maciContainerShutdown, it
-        would go on after the container was killed, and deliver the remaining messages to the next one on this port.
+    def components_to_clean_up(self) -> list[Component]:
+        """A Java container lists its components in the order of its own shutdown, which it has from the manager."""
+        running = running_components(self.object)
+        return running if self.language == "java" else sorted(running, key=lambda it: it.handle, reverse=True)
+
+    def clean_up_components(self, pid: int, known: list[Component]) -> list[Component]:
+        """Returns the components whose cleanup the container's exit has prevented.
+
+        The manager deactivates those that it has in `known`, or it would activate them all again in the next run. It
+        gets one request for each, and none once the process has exited. With maciContainerShutdown, it would go on
+        after the container was killed, and deliver the remaining messages to the next one on this port.
         """
         # The container is queried too, because a release would wait for an activation that has not returned.
-        running, known = running_components(self.object), known_components()
+        running = self.components_to_clean_up()
         shared = shared_components(running, known)
         if shared:
             self.shared.write_text("\n".join(shared))
+        # While the manager takes a shared component for active, no request makes it initialize that component again.
+        releasable = {it.name for it in known if it.container == self.name}.difference(shared)
 
-        for component in cleanup_order(running, known):
-            if has_exited(pid):
-                return
-            # While the manager takes a component for active, no request makes it initialize that component again.
-            if component.name in shared:
-                self.deactivate(component)
-                continue
-            try:
-                release_component(component.name, timeout=None)
-            except Raised as error:
-                print(f"the manager cannot release {component.name}: {error}", file=sys.stderr)
+        def clean_up(component: Component) -> None:
+            if component.name in releasable:
+                try:
+                    release_component(component.name, timeout=None)
+                    return
+                except Raised as error:
+                    report(f"the manager cannot release {component.name}: {error}")
+                except CallFailed:
+                    # Each call to a host without power takes a whole timeout.
+                    releasable.clear()
+            self.deactivate(component)
+
+        clients = {it.handle: it.clients for it in known} or self.noted_clients()
+        return run_cleanups(running, clients, clean_up, lambda: has_exited(pid) or not self.object.is_listening())
 
     def release_shared_components(self) -> None:
         """After the logout, a release sends no message to this container, and no client can undo it."""
@@ -330,40 +347,50 @@ class Container:
         """Deactivates a component without the manager."""
         try:
             self.object.call("deactivate_component", component.handle, timeout=None)
-        except Raised as error:
-            print(f"the cleanup of {component.name} has failed: {error}", file=sys.stderr)
+        except CallFailed as error:
+            report(f"the cleanup of {component.name} has failed: {error}")
 
-    def deactivate_components(self, pid: int) -> None:
-        for component in cleanup_order(running_components(self.object), []):
-            if has_exited(pid):
-                return
-            self.deactivate(component)
+    def ask_to_stop(self, pid: int) -> list[Component]:
+        """Makes the container clean up and exit. `pid` is the container or a launcher that forwards signals to it.
 
-    def ask_to_stop(self, pid: int) -> None:
-        """Makes the container clean up and exit. `pid` is the container or a launcher that forwards signals to it."""
+        Returns the components that have lost their cleanup, because the container has crashed meanwhile.
+        """
         self.stopping.touch()
         # woodward wakes only the launcher of a suspended container.
         with suppress(OSError):
             os.kill(server_pid(self.pid_file, self.port), signal.SIGCONT)
 
         # Each call to a host without power takes a whole timeout, so only this one is made.
+        known: list[Component] = []
         if self.is_logged_in():
             with suppress(CallFailed):
-                self.release_components(pid)
+                known = known_components()
 
-        # C++ and Python containers give up their shutdown at the first cleanup that fails, as a consumer's does without
-        # its channel. Before any cleanup, a C++ container also calls its manager and waits for every activation.
-        if self.language != "java":
-            with suppress(CallFailed):
-                self.deactivate_components(pid)
+        # A container's own shutdown blocks at the first cleanup that hangs. A C++ or Python container also gives up at
+        # the first that fails, as a consumer's does without its channel. Before any cleanup, a C++ container calls its
+        # manager and waits for every activation.
+        with suppress(CallFailed):
+            lost = self.clean_up_components(pid, known)
+            # The manager can have activated a component meanwhile, or have failed to reach the container.
+            if known and not lost and self.language != "java":
+                lost = self.clean_up_components(pid, [])
+            if lost:
+                return lost
 
-        if has_exited(pid):
-            return
-        if self.language == "py":
-            # Unlike `shutdown`, this also cleans up a component that has been activated meanwhile.
-            os.kill(pid, signal.SIGINT)
-        else:
-            self.object.call("shutdown", EXIT, one_way=True)
+        if not has_exited(pid):
+            self.ask_to_exit(pid)
+        return []
+
+    def ask_to_exit(self, pid: int) -> None:
+        with suppress(ProcessLookupError):
+            if self.language == "py":
+                # Unlike `shutdown`, this also cleans up a component that has been activated meanwhile.
+                os.kill(pid, signal.SIGINT)
+            elif self.object.is_listening():
+                self.object.call("shutdown", EXIT, one_way=True)
+            else:
+                # The container is still starting or is already exiting, so this is no reason to fail the stop.
+                os.kill(pid, signal.SIGTERM)
 
     def kill_after_cleanup(self) -> None:
         """Waits until a C++ container hangs at the end of its shutdown, and kills it.

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -28,7 +29,10 @@ defaults.health = { every = "3s", retry_every = "1s" }
 "#;
 /// The same for the check of the components, which earlier trees do not have.
 const FREQUENT_CHECK: &str =
-    "[[child]]\nid = 'components'\nhealth = { every = '3s', retry_every = '1s' }";
+    "[[child]]\nid = 'components'\nenvironment.ACS_CHECK_INTERVAL = '3'\nhealth.every = '1s'";
+/// With this layer, only a change of a container can trigger the check of the components.
+const RARE_CHECK: &str = "[[child]]\nid = 'components'\nenvironment.ACS_CHECK_INTERVAL = '3000'\n\
+                          health.timeout = '1h'";
 const KEEP_RUNNING: &str = "[vars]\nrestart_with = []";
 
 fn run(command: &mut Command) -> String {
@@ -269,6 +273,7 @@ fn the_shipped_tree_passes_the_acceptance_script() {
     let acs = Acs::up(&shipped_tree(), "localhost");
     let stop_lock = acs.file("tmp/ACS_INSTANCE.0/.stoplock");
     assert!(stop_lock.exists(), "acsStop refuses");
+    assert!(fs::remove_file(&stop_lock).is_err(), "the advice of acsStop removes the lock");
 
     assert!(acs.lines("naming_persistence.data")[0].contains("Configured@DEFAULT"));
 
@@ -429,6 +434,122 @@ fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
     acs.bed.client(&["stop", "bilboContainer"]);
     assert_eq!(acs.lines("cleanups"), ["bilboContainer", "bilboContainer_consumer"]);
     acs.bed.stop();
+}
+
+#[test]
+fn a_stuck_cleanup_is_named_and_holds_back_only_the_components_that_it_uses() {
+    enter_private_network();
+    // These timeouts outlast the test, and the next cleanup begins after 2.5 s.
+    let layer = "[vars]\nm = 60\n[environment]\nACS_STARTUP_TIMEOUT_MULTIPLIER = '1'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer);
+    for name in CONTAINERS {
+        acs.choose(&format!("uses-{name}_supplier"), name);
+    }
+    let acs = acs.boot();
+    let slow = CONTAINERS.map(|name| format!("slow-cleanup-{name}_supplier"));
+    let consumers = CONTAINERS.map(|name| format!("{name}_consumer"));
+
+    for has_manager in [true, false] {
+        if !has_manager {
+            acs.bed.client_ok(&["start", "acs/containers"]);
+        }
+        let reports = |bed: &Bed, name: &str| {
+            let text = format!("cleanup of {name}_supplier, which may need {name}\n");
+            bed.client_ok(&["logs", name]).matches(&text).count()
+        };
+        let earlier = CONTAINERS.map(|name| reports(&acs.bed, name));
+        acs.choose("cleanups", "");
+        for file in &slow {
+            acs.choose(file, "");
+        }
+        // The containers restart with the manager, so their stop begins as soon as it is gone.
+        if !has_manager {
+            acs.bed.client_ok(&["hold", "acs/manager"]);
+            kill(acs.bed.pid("acs/manager"), libc::SIGKILL);
+            acs.bed.wait("the manager to be gone", |bed| bed.row("acs/manager")["pid"].is_null());
+        }
+
+        let mut stop = acs.bed.command();
+        let mut stop = stop.args(["stop", "acs/containers"]).spawn().expect("woodward runs");
+        acs.bed.wait("a second report of each stuck cleanup", |bed| {
+            CONTAINERS.iter().zip(earlier).all(|(name, count)| reports(bed, name) >= count + 2)
+        });
+        assert_eq!(acs.lines("cleanups"), consumers);
+
+        for file in &slow {
+            fs::remove_file(acs.file("tmp/ACS_INSTANCE.0").join(file)).expect("a file");
+        }
+        assert!(stop.wait().expect("woodward exits").success());
+        assert_eq!(acs.lines("cleanups"), components_of(&CONTAINERS));
+    }
+    acs.bed.stop();
+}
+
+#[test]
+fn a_stop_fails_and_names_the_components_that_have_not_cleaned_up() {
+    enter_private_network();
+    let layer = "[environment]\nACS_STARTUP_TIMEOUT_MULTIPLIER = '1'\n[[child]]\nid = 'containers'\n\
+                 [[child.child]]\nid = 'bilboContainer'\nstop.wait = '9s'\nshutdown = '10s'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer).boot();
+    acs.choose("hang-cleanup-bilboContainer_supplier", "");
+    acs.choose("crash-cleanup-aragornContainer_supplier", "");
+
+    for (name, reason) in [
+        ("bilboContainer", "still waiting for the cleanup of bilboContainer_supplier"),
+        ("aragornContainer", "aragornContainer: aragornContainer has exited too early"),
+    ] {
+        assert!(!acs.bed.client(&["stop", name]).status.success(), "{name}");
+        let why = acs.bed.client_ok(&["why", "--json", name]);
+        assert!(why.contains("acs-container") && why.contains(reason), "{why}");
+    }
+    assert_eq!(acs.lines("cleanups"), ["bilboContainer", "bilboContainer_consumer"]);
+    acs.bed.stop();
+}
+
+#[test]
+fn components_are_checked_as_soon_as_their_container_is_ready_or_has_exited() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(RARE_CHECK).boot();
+    let wait_until_healthy = || {
+        acs.bed.wait("a passed check", |bed| bed.row("acs/components")["condition"] == "healthy");
+    };
+
+    acs.choose("break-aragornContainer", "");
+    acs.bed.client_ok(&["restart", "aragornContainer"]);
+    acs.wait_for_reason("acs/components", "aragornContainer is not active");
+    acs.bed.client_ok(&["stop", "aragornContainer"]);
+    wait_until_healthy();
+
+    acs.choose("system-exit-frodoContainer", "");
+    acs.wait_for_reason("acs/components", "frodoContainer has exited");
+    acs.bed.client_ok(&["start", "frodoContainer"]);
+    wait_until_healthy();
+
+    run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
+    acs.wait_for_reason("acs/components", "acs-components acknowledge bilboContainer");
+    let mut acknowledge = acs.command("acs-scripts/acs-components");
+    run(acknowledge.args(["acknowledge", "bilboContainer"]));
+    wait_until_healthy();
+    assert!(acs.bed.row("acs/containers/bilboContainer")["pid"].is_null());
+    assert!(!acknowledge.output().expect("the script runs").status.success());
+    acs.bed.stop();
+}
+
+#[test]
+fn nothing_of_acs_starts_without_the_saved_environment() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    acs.write("acs.env", &format!("ACS_TMP={}\nACS_HOST=127.0.0.1\n", acs.file("tmp").display()));
+
+    let mut register = acs.command("acs-scripts/acs-container");
+    let output = register.args(["register", "c", "py", "4000"]).output().expect("the script runs");
+    let advice = "save the ACS login environment";
+    assert!(String::from_utf8_lossy(&output.stderr).contains(advice), "{output:?}");
+
+    let tree = acs.file("acs.toml");
+    let output = acs.bed.command().arg("run").arg(tree).output().expect("woodward runs");
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains(advice), "{text}");
 }
 
 #[test]
@@ -623,6 +744,26 @@ fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
 }
 
 #[test]
+fn a_container_leaves_the_directory_of_the_tree_if_it_cannot_write_there() {
+    let home = tempfile::tempdir_in("/tmp").expect("a directory that every user can reach");
+    run(Command::new("cp").arg("-r").arg(repository("supervisors/acs-scripts")).arg(home.path()));
+    let [tree, chosen, own] =
+        ["trees", "chosen", "ACS_INSTANCE.0/containers/c"].map(|name| home.path().join(name));
+    run(Command::new("mkdir").arg("-p").args([&tree, &chosen, &own]));
+    run(Command::new("chmod").args(["-R", "a+rX,go-w"]).arg(home.path()));
+
+    for (start, expected) in [(&tree, &own), (&chosen, &chosen)] {
+        let mut launcher = Command::new(home.path().join("acs-scripts/acs-launch"));
+        launcher.args(["c", "--", "sh", "-c", "pwd -P; exit 1"]).current_dir(start).uid(65534);
+        launcher.env("ACS_TMP", home.path()).env("ACS_TREE_DIRECTORY", &tree);
+
+        let output = launcher.output().expect("the launcher runs");
+        let last = String::from_utf8_lossy(&output.stdout).lines().last().map(PathBuf::from);
+        assert_eq!(last, expected.canonicalize().ok());
+    }
+}
+
+#[test]
 fn a_component_that_comes_up_after_the_manager_has_given_up_is_replaced_alone() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");
@@ -664,8 +805,7 @@ fn a_container_that_cannot_work_is_refused_with_the_reason() {
     let status = acs.bed.client_ok(&["status", "acs"]);
     assert!(
         status.contains("instance = 0")
-            && !status.contains("base = ")
-            && !status.contains("ifr = "),
+            && !["base = ", "ifr = ", "dotted = ", "start = "].iter().any(|it| status.contains(it)),
         "{status}"
     );
 
