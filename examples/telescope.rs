@@ -324,15 +324,14 @@ fn run_sensor(
 
 fn mount(handle: &ActorHandle<MountMessage>, socket: PathBuf) -> io::Result<Supervisor> {
     let program = std::env::current_exe()?;
-    let park = vec![program.display().to_string(), "park".to_owned(), socket.display().to_string()];
 
     // The actor's `post_stop` would not run after an error, a panic or a timeout, so the driver's
     // stop command parks. It may have to wait for a slew, and parking is another slew.
-    let driver = Service::program("driver", program)
+    let driver = Service::program("driver", &program)
         .arg("driver")
         .arg(&socket)
         .ready(Probe::Unix(socket.clone()), TIMEOUT)
-        .plan(|plan| plan.stop.command = Some(park))
+        .stop_command([program.as_os_str(), "park".as_ref(), socket.as_os_str()])
         .shutdown(Shutdown::Time(2 * LONGEST_SLEW + TIMEOUT));
 
     // A ping and a stop both wait behind a slew.

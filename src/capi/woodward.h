@@ -13,7 +13,7 @@
  *   }
  *   woodward_host_free(host);
  *
- * Services are terminated when the program exits, for any reason. The library installs no signal handlers and does not reap the
+ * Services stop in order when the program exits, for any reason. The library installs no signal handlers and does not reap the
  * program's own child processes. The parent of the services is the executable woodward-keeper, which is installed with the
  * library. If it is missing, the library prints a warning and falls back to a second copy of this program.
  *
@@ -149,7 +149,8 @@ int woodward_host_past_events(woodward_host *host, woodward_listener listener, v
 const char *woodward_host_state(woodward_host *host, const char *path);
 
 /* Restart, stop or start a child, as an operator would. These functions block until the operation is complete.
- * They return 0 on success. On failure, they return -1 and write `error`. */
+ * They return 0 on success. On failure, they return -1 and write `error`. woodward_host_stop_child() also fails, when the child
+ * is down, if its stop command has failed. */
 int woodward_host_restart(woodward_host *host, const char *path, char *error, size_t size);
 int woodward_host_stop_child(woodward_host *host, const char *path, char *error, size_t size);
 int woodward_host_start_child(woodward_host *host, const char *path, char *error, size_t size);

@@ -22,6 +22,7 @@ use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum BindError {
     /// Another daemon is listening on the socket. The exit code is 75.
     #[error("cannot listen on {}: another woodward is already listening there, pid {pid}", .socket.display())]

@@ -1,8 +1,11 @@
 //! The directory of the run state, and the wait for the services of the program's previous run.
 //!
 //! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs
-//! has services that are being stopped. Only such a directory delays a start, so trees of live
-//! programs never wait for each other. If the keeper is gone too, the next run kills the services.
+//! has services that are being stopped, which delays a start. If the keeper is gone too, the next
+//! run kills the services.
+//!
+//! Trees of live programs ignore each other, so that tests can run side by side. Only an exclusive
+//! owner [refuses](Directory::claim) a second copy of its program.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
@@ -49,6 +52,10 @@ pub(super) struct Owner {
     pid: i32,
     started: u64,
     pid_namespace: Option<u64>,
+    /// Whether the program may run this tree only once. A tree that handles signals is the purpose
+    /// of its process, unlike that of a test, and has no chosen directory that would protect it.
+    #[serde(default)]
+    pub(super) is_exclusive: bool,
 }
 
 impl Owner {
@@ -64,16 +71,21 @@ impl Owner {
             pid,
             started: clock::started(pid),
             pid_namespace: fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino()),
+            is_exclusive: options.handles_signals && options.directory.is_none(),
         }
     }
 
-    fn succeeds(&self, earlier: &Owner) -> bool {
-        let is_same_program = self.tree == earlier.tree && self.program == earlier.program;
-        is_same_program || self.places.iter().any(|place| earlier.places.contains(place))
+    fn runs_same_tree(&self, other: &Owner) -> bool {
+        self.tree == other.tree && self.program == other.program
     }
 
-    /// Returns the owner of a directory of this user, if that owner has exited or has released it.
-    fn former_owner_of(&self, directory: &Path) -> Option<Owner> {
+    fn succeeds(&self, earlier: &Owner) -> bool {
+        self.runs_same_tree(earlier) || self.places.iter().any(|it| earlier.places.contains(it))
+    }
+
+    /// Returns the owner of a directory of this user, and whether that owner has exited or has
+    /// released it.
+    fn owner_of(&self, directory: &Path) -> Option<(Owner, bool)> {
         // Any user can create a directory with such a name.
         if fs::symlink_metadata(directory).ok()?.uid() != nix::unistd::geteuid().as_raw() {
             return None;
@@ -85,8 +97,37 @@ impl Owner {
         // PID.
         let has_exited =
             owner.pid_namespace == self.pid_namespace && clock::started(owner.pid) != owner.started;
-        (has_exited || file.try_lock_shared().is_ok()).then_some(owner)
+        Some((owner, has_exited || file.try_lock_shared().is_ok()))
     }
+
+    fn former_owner_of(&self, directory: &Path) -> Option<Owner> {
+        match self.owner_of(directory)? {
+            (owner, true) => Some(owner),
+            (_, false) => None,
+        }
+    }
+
+    /// Returns the other copies of this program that run the same tree exclusively, or are about to.
+    fn rivals(&self) -> Vec<Owner> {
+        let mut rivals = Vec::new();
+        for (other, is_former) in temporary_directories().filter_map(|path| self.owner_of(&path)) {
+            let is_own = (other.pid, other.pid_namespace) == (self.pid, self.pid_namespace);
+            if !is_former && !is_own && other.is_exclusive && self.runs_same_tree(&other) {
+                rivals.push(other);
+            }
+        }
+        rivals
+    }
+}
+
+/// Returns the entries of the temporary directory that are named like a run state.
+fn temporary_directories() -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| {
+            entry.file_name().as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
+        })
+        .map(|entry| entry.path())
 }
 
 /// The directory of the run state.
@@ -170,11 +211,34 @@ impl Directory {
         std::future::pending().await
     }
 
-    /// Releases a directory that the program has chosen once its tree is stopping. The next run
+    /// Records an exclusive owner, and returns the PID of another copy of the program that has the
+    /// same tree and is not stopping.
+    ///
+    /// The owner is recorded first, so of two copies that start together at least one sees the
+    /// other. If both do, the younger one gives up while the older one still waits.
+    pub(super) async fn claim(&mut self, owner: &Owner) -> io::Result<Option<i32>> {
+        if !owner.is_exclusive {
+            return Ok(None);
+        }
+        self.set_owner(Some(owner))?;
+
+        let began = clock::now();
+        loop {
+            let age = |it: &Owner| (it.started, it.pid);
+            let Some(oldest) = owner.rivals().into_iter().min_by_key(age) else { return Ok(None) };
+            let timeout = if age(&oldest) < age(owner) { OWNER_GRACE } else { 3 * OWNER_GRACE };
+            if clock::now().since(began) >= timeout {
+                return Ok(Some(oldest.pid));
+            }
+            tokio::time::sleep(LOCK_INTERVAL).await;
+        }
+    }
+
+    /// Releases a directory that keeps other programs out once its tree is stopping. The next run
     /// then waits for that stop instead of being refused.
-    pub(super) fn release_when(&self, mut is_ending: watch::Receiver<bool>) {
+    pub(super) fn release_when(&self, owner: &Owner, mut is_ending: watch::Receiver<bool>) {
         let Some(Ok(lock)) = self.owner_lock.as_ref().map(File::try_clone) else { return };
-        if !self.is_temporary {
+        if !self.is_temporary || owner.is_exclusive {
             spawn(async move {
                 if is_ending.wait_for(|is_ending| *is_ending).await.is_ok() {
                     // If this fails, the next run is only refused until this one has exited.
@@ -198,12 +262,7 @@ impl Directory {
 
     /// Waits until the services that earlier runs of this program left behind have stopped.
     pub(super) async fn wait_for_previous_runs(&self, owner: &Owner) -> io::Result<()> {
-        let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
-        let mut previous: Vec<PathBuf> = entries
-            .filter(|entry| {
-                entry.file_name().as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
-            })
-            .map(|entry| entry.path())
+        let mut previous: Vec<PathBuf> = temporary_directories()
             .filter(|path| {
                 owner.former_owner_of(path).is_some_and(|former| owner.succeeds(&former))
             })

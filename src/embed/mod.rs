@@ -36,7 +36,7 @@
 //!     }
 //! });
 //! // With `RestForOne`, a crash of the mount also restarts the poller.
-//! let tree = Supervisor::new("telescope")
+//! let tree = Supervisor::new("observatory")
 //!     .strategy(Strategy::RestForOne)
 //!     .child(mount)
 //!     .child(poller.watchdog(2 * second));
@@ -45,13 +45,13 @@
 //!
 //! // Control the tree while it runs.
 //! let control = running.control();
-//! control.restart("telescope/poller").await?;
+//! control.restart("observatory/poller").await?;
 //! let camera = Task::new("camera", |task| async move { Ok(task.stopped().await) });
-//! control.spawn_child("telescope", camera).await?;
+//! control.spawn_child("observatory", camera).await?;
 //! for row in control.status().rows() {
 //!     println!("{} {:?}", row.path, row.state);
 //! }
-//! control.remove_child("telescope/camera").await?;
+//! control.remove_child("observatory/camera").await?;
 //! # control.shut_down();
 //!
 //! // Run until SIGTERM or SIGINT. This fails if the tree gives up or a child does not stop cleanly.
@@ -67,7 +67,7 @@
 //! # Where to look
 //!
 //! This page lists the twenty items that most programs need. The module [`details`] has the other
-//! types that their methods take and return.
+//! types that their methods take and return, and all of those can be imported from here too.
 //!
 //! | To | Use |
 //! |---|---|
@@ -115,9 +115,9 @@
 //!
 //! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent
 //! is the *keeper*, a second copy of your executable that is diverted before `main` runs. When your
-//! program is gone, each service is stopped with its own stop signal and hooks, and the next run of
-//! the program waits for that. Use [`Builder::outlive`] to keep the services running instead, so
-//! that the next run can take them over.
+//! program is gone, the services stop in the tree's order, each with its own stop command, signal,
+//! timeout and hooks. The next run of the program waits for that. Use [`Builder::outlive`] to keep
+//! the services running instead, so that the next run can take them over.
 //!
 //! # Effects on your program
 //!
@@ -201,12 +201,15 @@ pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
 
 #[doc(no_inline)]
 pub use details::{
-    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle,
-    Condition, Event, Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost,
-    Order, Output, OwnCheck, ReadError, Refused, RefusedKind, Reply, Resources, Row, Sandbox,
-    StartError, Statuses, Stop, StopFailure, TreeEnd, TreeError, Verb, View, Worker, WorkerPlan,
-    error_chain,
+    ActorError, AnyChild, AutoShutdown, BindError, BuildError, Check, CheckFailure, CheckResults,
+    Checks, ChildError, ChildHandle, Condition, Diagnostic, Event, Events, Exhausted, Exit,
+    FailedStop, Group, Health, HealthRecord, Held, Identity, InitialStart, JobError, KillMode,
+    Kind, Limit, LimitPolicy, Lost, Order, Output, OwnCheck, Place, Process, ReadError, Reason,
+    Refused, RefusedKind, Resource, Resources, Routine, Row, Sandbox, Severity, StartError,
+    Statuses, Stop, StopFailure, TreeEnd, TreeError, View, Worker, WorkerPlan, error_chain,
 };
+#[doc(hidden)]
+pub use details::{Reply, Verb};
 
 pub mod details {
     //! The errors, streams and less common options that the methods of [`embed`](super) take and
@@ -217,7 +220,7 @@ pub mod details {
 
     pub use super::actor_handle::ActorError;
     pub use super::check::{Checks, Condition, OwnCheck};
-    pub use super::child::{AnyChild, BuildError, Worker};
+    pub use super::child::{AnyChild, BuildError, Group, Process, Routine, Worker};
     pub use super::control::Statuses;
     pub use super::dynamic::{ChildError, ChildHandle};
     pub use super::end::TreeError;
@@ -227,12 +230,21 @@ pub mod details {
     pub use super::refused::{Refused, RefusedKind};
     pub use super::running::{Lost, StartError};
     pub use super::stops::{FailedStop, StopFailure};
-    pub use crate::plan::{Check, Health, KillMode, Output, Resources, Sandbox, Stop, WorkerPlan};
+    pub use crate::control::BindError;
+    pub use crate::plan::{
+        Check, Health, Identity, KillMode, Output, Resource, Resources, Sandbox, Stop, WorkerPlan,
+    };
     pub use crate::record::events::fact::FactLine as Event;
-    pub use crate::record::view::{Kind, Row, View};
+    pub use crate::record::view::{
+        Exhausted as LimitPolicy, Failure as CheckFailure, Health as CheckResults, HealthRecord,
+        Held, Kind, Limit, Row, View,
+    };
     pub use crate::runtime::embedding::task::error_chain;
+    pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
     pub use woodward_engine::effect::TreeEnd;
     pub use woodward_engine::spec::{AutoShutdown, Exhausted, InitialStart, Order};
+    pub use woodward_engine::{Exit, Reason};
+    #[doc(hidden)]
     pub use woodward_engine::{Reply, Verb};
 }
 
@@ -697,21 +709,32 @@ impl Builder {
 
     /// Stops the tree in order at SIGTERM or SIGINT, from the start of its first child on. Signals
     /// within a second of the first are one request, and a later signal kills whatever is still
-    /// running. A signal reaches every tree of the program that handles signals.
+    /// running.
+    ///
+    /// The signal is final for the process. It also stops the program's other trees, except those
+    /// that [outlive](Builder::outlive) it and do not handle signals. Every later
+    /// [`Builder::start`] fails with [`StartError::Signalled`]. To go on after Ctrl-C, handle the
+    /// signal yourself instead, and call [`Control::shut_down`].
     ///
     /// SIGHUP stops the tree too, unless the program ignores or handles it, but it never kills.
     /// The program's own handlers, such as those of `tokio::signal`, still get their signals. A
     /// signal to a forked process affects only that process.
     ///
-    /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable,
-    /// the program exits with status 143 if it is still running five seconds after one of
-    /// these:
+    /// While the tree runs, a second copy of the program fails to start it, with
+    /// [`StartError::SecondCopy`]. A copy has the same file name, user and temporary directory. To
+    /// run two on purpose, give each tree its own ID or [directory](Builder::directory).
     ///
-    /// * a signal that arrives when the tree has already terminated, and that the program does not
-    ///   handle;
-    /// * the end of a tree that has received two requests;
-    /// * the end of a tree that has received one request, if an async task still blocks the
-    ///   runtime.
+    /// The handlers stay installed. So that a blocked thread or a retry loop cannot make the program
+    /// unstoppable, the program exits if it has no tree and is still running five seconds after one
+    /// of these:
+    ///
+    /// | Event | Exit status |
+    /// |---|---|
+    /// | A signal that arrives when no tree runs, and that the program does not handle | 143 |
+    /// | A start that has failed because of such a signal, if the program then tries again | 143 |
+    /// | The end of a tree after two requests | 143 |
+    /// | The end of a tree after one request, if an async task still blocks the runtime | 143 |
+    /// | The end of a tree without a request, if an async task still blocks the runtime and the program has called [`Running::finish`] | 1 |
     ///
     /// # Examples
     /// ```
@@ -766,8 +789,9 @@ impl Builder {
     ///
     /// # Errors
     /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot
-    /// be used, or if a child's first start fails and is not retried (see [`InitialStart`]).
-    /// Nothing is left running in that case.
+    /// be used, or if a child's first start fails and is not retried (see [`InitialStart`]). With
+    /// [`Builder::handle_signals`], it also fails after a stop signal, and in a second copy of the
+    /// program. Nothing is left running in any of these cases.
     ///
     /// # Examples
     /// ```

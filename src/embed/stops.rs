@@ -121,6 +121,8 @@ pub(super) struct Stops {
     pub(super) job_calls: watch::Sender<()>,
     /// Whether a second signal has demanded that nothing is waited for.
     pub(super) is_killed: AtomicBool,
+    /// Whether the program means to exit when the tree has ended.
+    pub(super) ends_program: AtomicBool,
     ledger: Mutex<StopLedger>,
 }
 
@@ -130,6 +132,7 @@ impl Stops {
             tasks,
             job_calls: watch::Sender::new(()),
             is_killed: false.into(),
+            ends_program: false.into(),
             ledger: Mutex::default(),
         }
     }

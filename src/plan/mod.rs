@@ -152,6 +152,8 @@ pub struct LeftOut {
 
 /// Everything that is needed to run one service. Variables, inheritance and environment files are
 /// already resolved.
+///
+/// The hidden fields have internal types, and only a tree file sets them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkerPlan {
     // The name and the kind.
@@ -166,11 +168,13 @@ pub struct WorkerPlan {
     /// Whether an apply runs this one-shot before it changes anything else.
     pub apply_first: bool,
     /// When the one-shot runs, if it is a scheduled job.
+    #[doc(hidden)]
     pub schedule: Option<Arc<crate::plan::schedule::Schedule>>,
     /// Whether this is a task inside a program that embeds woodward. A task has no process and no
     /// command, and cannot be defined in a tree file.
     pub task: bool,
     /// The settings of an external child, which has no process and no command.
+    #[doc(hidden)]
     pub external: Option<Box<external::External>>,
     /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
     /// `tree/service/unit.rs`.
@@ -182,6 +186,7 @@ pub struct WorkerPlan {
     pub tree_has_mounts: bool,
     /// The container that the service runs in. `command` is then the wrapper that runs it; see
     /// [`container`].
+    #[doc(hidden)]
     pub container: Option<Arc<container::Container>>,
     /// Whether `container` has no `engine`, and both podman and docker could run it.
     pub is_engine_ambiguous: bool,
@@ -192,6 +197,7 @@ pub struct WorkerPlan {
     /// The command for every start after the first one in this run of the tree.
     pub command_on_restart: Option<Vec<String>>,
     /// The files and directories that the service is made of, sorted by path.
+    #[doc(hidden)]
     pub files: Vec<files::NamedPath>,
     /// The user, groups and process attributes.
     pub identity: Identity,
@@ -205,9 +211,11 @@ pub struct WorkerPlan {
     /// The directories that are created before each start, owned by the service's user.
     pub directories: Vec<PathBuf>,
     /// The source of standard input.
+    #[doc(hidden)]
     pub stdin: Stdin,
     /// The console, if the service runs on a pseudo-terminal. It replaces `stdin` and
     /// `separate_errors`.
+    #[doc(hidden)]
     pub console: Option<Box<Console>>,
     /// The complete environment, sorted by name, including the variables that `pass_environment`
     /// selects. Services with equal environments share one allocation.
@@ -221,8 +229,10 @@ pub struct WorkerPlan {
     /// The commands that run after the service has exited. Their failures are only reported.
     pub after_stop: Vec<Vec<String>>,
     /// The command that collects evidence from the service when it is hung.
+    #[doc(hidden)]
     pub before_kill: Option<Box<BeforeKill>>,
     /// How the service reports that planned operations must not interrupt it.
+    #[doc(hidden)]
     pub busy: Option<Box<Busy>>,
 
     // Output and credentials.
@@ -231,21 +241,25 @@ pub struct WorkerPlan {
     /// Whether standard error has its own pipe, so that each line can be attributed to its stream.
     pub separate_errors: bool,
     /// The ownership and format of the log file, if `output` is a file.
+    #[doc(hidden)]
     pub log_file: LogFile,
     /// Whether [`Output::Inherit`] passes lines through unchanged, without a prefix.
     pub raw_output: bool,
     /// The destination of standard error, if it differs from that of standard output.
+    #[doc(hidden)]
     pub error_output: Option<Box<ErrorOutput>>,
     /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and
     /// its source.
     pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
+    #[doc(hidden)]
     pub log_rate_limit: Option<RateLimit>,
     /// Whether the service waits even for a destination that accepts nothing.
     pub log_waits: bool,
     /// Whether the service never waits for a slow destination, and loses output instead.
     pub log_drops: bool,
     /// The further properties of a program of a `supervisord.conf` that runs without an import.
+    #[doc(hidden)]
     pub supervisord: Option<Arc<supervisord::Program>>,
 
     // Readiness, restrictions and sockets.
@@ -256,11 +270,13 @@ pub struct WorkerPlan {
     /// The sandbox restrictions.
     pub sandbox: Sandbox,
     /// The listening sockets that the service receives, in the order of their file descriptors.
+    #[doc(hidden)]
     pub listen: Vec<Listen>,
     /// Whether the process is started only when a client connects.
     pub lazy: bool,
     /// For a `lazy` service, the exit statuses other than 0 after which it waits for the next
     /// connection.
+    #[doc(hidden)]
     pub calm_ends: Vec<spec::Status>,
 
     // Stopping, health checks and reloading.
@@ -272,8 +288,10 @@ pub struct WorkerPlan {
     /// The health check.
     pub health: Option<Health>,
     /// Further settings of `ready` and `health`, if any is set.
+    #[doc(hidden)]
     pub probe_options: Option<Box<probe_options::ProbeOptions>>,
     /// How `woodward reload` makes the service reread its configuration.
+    #[doc(hidden)]
     pub reload: Option<Reload>,
 
     // The sources of `environment`.
@@ -281,15 +299,18 @@ pub struct WorkerPlan {
     pub secret_names: Vec<String>,
     /// The environment files in the order in which they are read, including optional ones that do
     /// not exist.
+    #[doc(hidden)]
     pub environment_files: Vec<EnvironmentFile>,
     /// Why an environment file was refused, such as for another account's link. Every start then
     /// fails.
     pub environment_refusal: Option<String>,
     /// How `environment` was built, if a one-shot of the tree may write one of the files. Those
     /// one-shots have it too.
+    #[doc(hidden)]
     pub step_environment: Option<Arc<step_environment::StepEnvironment>>,
     /// Which of woodward's own variables are passed on. They are already included in
     /// `environment`.
+    #[doc(hidden)]
     pub passes: Passes,
 
     // Failover.
@@ -297,6 +318,7 @@ pub struct WorkerPlan {
     /// etcd.
     pub failsafe: bool,
     /// Whether the service is killed when the keeper dies.
+    #[doc(hidden)]
     pub bound: Bound,
 }
 
@@ -462,13 +484,16 @@ pub struct Identity {
     /// of woodward.
     pub cpu_affinity: Vec<usize>,
     /// The CPU scheduling policy and the I/O priority.
+    #[doc(hidden)]
     pub scheduling: scheduling::Scheduling,
     /// Whether `user` sets no login variables, and has no effect at all if it names woodward's own
     /// user.
+    #[doc(hidden)]
     pub skips_login: bool,
     /// The signals that the process starts with ignored, with bit n-1 for signal n. No key sets
     /// them.
     #[serde(skip)]
+    #[doc(hidden)]
     pub ignored_signals: u64,
 }
 

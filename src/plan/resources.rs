@@ -250,6 +250,7 @@ impl Resources {
     }
 
     /// Returns the limits that are set.
+    #[doc(hidden)]
     pub fn given(&self) -> impl Iterator<Item = &'static Limit> {
         let values = [
             self.memory_max,

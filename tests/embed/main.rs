@@ -4,7 +4,7 @@
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program,
 //! whose service has a background process. With `telescope`, `driver`, `example` or `front-page`,
 //! it is an example. With `ending WAY`, it is the program of `ending.rs`, and likewise with
-//! `guest WAY`, `work WAY` and `outliving WAY`.
+//! `guest WAY`, `hardware WAY`, `work WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -19,6 +19,7 @@ mod example;
 mod front_page;
 mod guest;
 mod guide;
+mod hardware;
 mod harness;
 #[path = "../support/inherited.rs"]
 mod inherited;
@@ -62,6 +63,9 @@ fn main() -> Outcome {
     }
     if let ["guest", way] = args[1..] {
         return harness::multi_thread_runtime().block_on(guest::program(way));
+    }
+    if let ["hardware", way] = args[1..] {
+        return harness::multi_thread_runtime().block_on(hardware::program(way));
     }
     if let ["outliving", way] = args[1..] {
         harness::run_multi_thread(outliving::program(way));
@@ -121,6 +125,7 @@ fn main() -> Outcome {
         .chain(work::TESTS)
         .chain(guide::TESTS)
         .chain(guest::TESTS)
+        .chain(hardware::TESTS)
         .chain(mailbox::TESTS)
         .chain(everyday::TESTS)
         .chain(outliving::TESTS);

@@ -129,7 +129,7 @@ async fn work_finishes_with_the_results_of_a_stop() {
             Ok(())
         });
         control.run_job("t", job).await.expect_err("it is stopped");
-        control.ready().await;
+        let _ = control.ready().await;
     };
     let slow = async {
         row_when(&control, "t/other", |row| row.state == woodward::embed::State::Up).await;

@@ -171,7 +171,9 @@ fn a_failed_stop_command_fails_stop_and_shutdown_but_not_a_restart() {
     bed.client_ok(&["start", "t/s"]);
     assert_fails(&bed, &["shutdown"]);
     assert!(bed.wait_for_exit().success());
-    assert_explained(&bed, "t/s");
+    let state = bed.path().join("state");
+    let why = bed.client_ok(&["why", "--state", &state.to_string_lossy(), "t/s"]);
+    assert!(why.contains("its stop command failed") && why.contains("is jammed"), "{why}");
 }
 
 #[test]

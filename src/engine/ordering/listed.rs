@@ -249,11 +249,15 @@ impl Engine {
     /// same kind. An added child that is not permanent may be gone at any time, so no sibling
     /// relies on its position.
     pub(crate) fn stops_jointly(&self, child_index: ChildIndex) -> bool {
+        self.node_of(child_index).is_ending() && self.can_stop_jointly(child_index)
+    }
+
+    /// Like [`Engine::stops_jointly`], for a stop of the supervisor that is yet to come.
+    pub(crate) fn can_stop_jointly(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let node = self.node_of(child_index);
 
         self.uses_joint_stops
-            && node.is_ending()
             && !node.by_dependencies()
             && node.sup.strategy == Strategy::OneForOne
             && self.paths[child.path].is_undeclared

@@ -11,4 +11,5 @@ pub(super) mod progress;
 pub(super) mod queued;
 mod steps;
 pub(super) mod stop;
+mod stop_stages;
 mod stop_time;

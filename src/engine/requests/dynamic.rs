@@ -79,9 +79,15 @@ impl Engine {
         }
     }
 
-    /// Moves each child that replaces a declared one to that child's position, because the later
-    /// siblings may rely on it. It stays behind the siblings in its own `after`.
+    /// Puts the children into their [declared order](Engine::declared_order).
     pub(crate) fn restore_declared_order(&mut self, node_index: NodeIndex) {
+        let all = self.declared_order(node_index);
+        self.relink(node_index, &all);
+    }
+
+    /// Returns the children with each replacement of a declared child at that child's position,
+    /// because the later siblings may rely on it. It stays behind the siblings in its own `after`.
+    pub(crate) fn declared_order(&self, node_index: NodeIndex) -> Vec<ChildIndex> {
         let mut all: Vec<ChildIndex> = Vec::new();
         for child_index in self.children(node_index) {
             let child = &self.child[child_index];
@@ -96,7 +102,7 @@ impl Engine {
             let at = all.iter().rposition(precedes).map_or(0, |at| at + 1);
             all.insert(at, child_index);
         }
-        self.relink(node_index, &all);
+        all
     }
 
     /// Reports that a request has added this child.

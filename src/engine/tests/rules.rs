@@ -42,6 +42,8 @@ mod reload;
 mod restart_loop;
 #[path = "rules/steps.rs"]
 mod steps;
+#[path = "rules/stop_stages.rs"]
+mod stop_stages;
 #[path = "rules/stop_time.rs"]
 mod stop_time;
 #[path = "rules/unrelated.rs"]

@@ -1,11 +1,11 @@
 //! Stops the services of a host program that has exited without stopping them.
 //!
-//! The keeper knows nothing about stop signals and hooks, so the program saves [`StopInstructions`]
-//! for each service that needs more than SIGTERM. When the program is gone, a thread of the
-//! keeper's process connects in its place and carries them out. When that thread ends for any
-//! reason, the keeper terminates what is left.
+//! The keeper knows nothing about stop signals, hooks and trees. So the program saves
+//! [`StopInstructions`] for each service, and the [`StopOrder`] that its engine has decided. When
+//! the program is gone, a thread of the keeper's process connects in its place and carries them out.
+//! When that thread ends for any reason, the keeper terminates what is left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
@@ -18,20 +18,25 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, Scope, Sink};
-use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, Stop, WorkerPlan};
+use crate::plan::outline::after_stop_timeout;
+use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, WorkerPlan};
 use crate::util::atomic_file;
 use crate::util::sort::CollectMap;
 use crate::util::values::fnv1a;
 
-/// The keeper's own stop timeout, which every service gets.
-const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The keeper's own stop timeout, for a service whose instructions are missing.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a service that has none, because no operator can cut this stop short.
 const UNLIMITED_TIMEOUT: Duration = Duration::from_secs(600);
 
 type Variables = Vec<(&'static str, String)>;
+
+/// The stage in which each service stops, by its path or that of its pool. The stages run one after
+/// the other, beginning with 0.
+pub(crate) type StopOrder = HashMap<String, u32>;
 
 /// How to stop one generation of a service.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,7 +48,7 @@ pub(crate) struct StopInstructions {
     signal: i32,
     kill: KillMode,
     signals_leftovers: bool,
-    /// The time for the stop itself, and then again for the hooks.
+    /// The time for the stop itself. The hooks get their time afterwards.
     timeout: Duration,
     /// The `after_stop` hooks that have yet to run.
     pub(crate) hooks: Vec<Vec<String>>,
@@ -58,12 +63,6 @@ pub(crate) struct StopInstructions {
 }
 
 impl StopInstructions {
-    /// Returns whether the keeper alone would stop this service wrongly.
-    pub(crate) fn are_needed(plan: &WorkerPlan, shutdown: Option<Duration>) -> bool {
-        let is_slow = shutdown.is_none_or(|time| time > MIN_TIMEOUT);
-        !plan.task && (plan.stop != Stop::default() || !plan.after_stop.is_empty() || is_slow)
-    }
-
     pub(crate) fn new(
         path: &str,
         generation: u64,
@@ -78,7 +77,7 @@ impl StopInstructions {
             signal: plan.stop.signal,
             kill: plan.stop.kill,
             signals_leftovers: plan.signals_leftovers(),
-            timeout: shutdown.unwrap_or(UNLIMITED_TIMEOUT).max(MIN_TIMEOUT),
+            timeout: shutdown.unwrap_or(UNLIMITED_TIMEOUT),
             hooks: plan.after_stop.clone(),
             environment: plan.environment.to_vec(),
             inherited: Vec::new(),
@@ -107,36 +106,47 @@ impl StopInstructions {
         )
     }
 
-    async fn carry_out(self, os: Os) {
-        let variables = self.stop(&os).await;
+    /// Returns how long the stop and the hooks may take together.
+    fn longest_time(&self) -> Duration {
+        self.timeout.saturating_add(after_stop_timeout(self.timeout))
+    }
 
-        let hooks = async {
-            for (index, hook) in self.hooks.iter().enumerate() {
-                self.run(&os, &format!("after-stop-{index}"), hook, variables.clone()).await;
+    /// Follows the main process. Until its turn, an exit is a crash, and kills what it leaves.
+    fn adopt(&self, os: &Os) -> Process {
+        let (sink, process) = Process::new();
+        Process { pid: os.adopt(&self.path, self.generation, self.kill, sink), ..process }
+    }
+
+    async fn carry_out(self, os: Os, process: Process) {
+        let variables = self.stop(&os, process).await;
+
+        let deadline = deadline_after(after_stop_timeout(self.timeout));
+        for (index, hook) in self.hooks.iter().enumerate() {
+            if Instant::now() >= deadline {
+                return warn(&self.path, "its after_stop hooks did not finish in time");
             }
-        };
-        if timeout(self.timeout, hooks).await.is_err() {
-            warn(&self.path, "its after_stop hooks did not finish in time");
+            self.run(&os, &format!("after-stop-{index}"), hook, variables.clone(), deadline).await;
         }
     }
 
     /// Stops the main process, and returns the variables that describe its exit to the hooks.
-    async fn stop(&self, os: &Os) -> Variables {
-        let (sink, mut process) = Process::new();
-        let pid = os.adopt(&self.path, self.generation, self.kill, sink);
-        if self.signals_leftovers {
-            os.stop_leftovers_with(&self.path, self.generation, self.signal, || ());
+    async fn stop(&self, os: &Os, mut process: Process) -> Variables {
+        let deadline = deadline_after(self.timeout);
+        let is_brutal_kill = self.timeout.is_zero();
+        if !is_brutal_kill {
+            if self.signals_leftovers {
+                os.stop_leftovers_with(&self.path, self.generation, self.signal, || ());
+            }
+            if let Some(pid) = process.running_pid() {
+                self.request_exit(os, pid, &mut process, deadline).await;
+            }
         }
 
-        let orderly = async {
-            if let Some(pid) = pid {
-                self.request_exit(os, pid, &mut process).await;
-            }
-            process.wait().await;
-        };
-        let is_late = timeout(self.timeout, orderly).await.is_err();
+        let is_late = timeout_at(deadline, process.wait()).await.is_err();
         if is_late {
-            warn(&self.path, "it did not exit in time and was killed");
+            if !is_brutal_kill {
+                warn(&self.path, "it did not exit in time and was killed");
+            }
             os.kill(&self.path, self.generation);
             process.wait().await;
         }
@@ -158,27 +168,35 @@ impl StopInstructions {
         ]
     }
 
-    async fn request_exit(&self, os: &Os, pid: i32, process: &mut Process) {
+    async fn request_exit(&self, os: &Os, pid: i32, process: &mut Process, deadline: Instant) {
         let scope = if self.kill == KillMode::Group { Scope::All } else { Scope::Main };
         // A paused service could not react.
         os.signal(&self.path, self.generation, Role::Main, libc::SIGCONT, scope);
 
         if let Some(command) = &self.command
-            && self.run(os, "stop", command, vec![("MAINPID", pid.to_string())]).await
+            && self.run(os, "stop", command, vec![("MAINPID", pid.to_string())], deadline).await
             && let Some(wait) = self.wait
         {
-            let _ = timeout(wait, process.wait()).await;
+            let _ = timeout_at(deadline.min(deadline_after(wait)), process.wait()).await;
         }
         os.signal(&self.path, self.generation, Role::Main, self.signal, scope);
     }
 
     /// Runs a command with the service's user, environment and sandbox. Returns whether it has
-    /// succeeded.
-    async fn run(&self, os: &Os, step: &str, command: &[String], additions: Variables) -> bool {
+    /// succeeded. It is killed at the deadline, so that it does not run on beside the next stage.
+    async fn run(
+        &self,
+        os: &Os,
+        step: &str,
+        command: &[String],
+        additions: Variables,
+        deadline: Instant,
+    ) -> bool {
+        let path = format!("+{step}-{}", self.generation);
         let inherited =
             crate::os::own_environment().filter(|(name, _)| self.inherited.contains(name));
         let program = Program {
-            path: format!("+{step}-{}", self.generation).into(),
+            path: path.as_str().into(),
             command: command.to_vec(),
             environment: Arc::new(inherited.chain(self.environment.clone()).collect()),
             identity: self.identity.clone(),
@@ -203,7 +221,10 @@ impl StopInstructions {
             kill: KillMode::Group,
             sink,
         });
-        process.wait().await;
+        if timeout_at(deadline, process.wait()).await.is_err() {
+            os.kill(&path, self.generation);
+            process.wait().await;
+        }
 
         let name = command.first().map_or("", String::as_str);
         let why = match process.result {
@@ -220,6 +241,8 @@ impl StopInstructions {
 /// A process that is being waited for.
 struct Process {
     events: mpsc::UnboundedReceiver<ProcessEvent>,
+    /// The PID of an adopted process, until its exit is known.
+    pid: Option<i32>,
     result: Result<ExitStatus, String>,
 }
 
@@ -229,23 +252,43 @@ impl Process {
         let sink: Sink = Box::new(move |event| {
             let _ = sender.send(event);
         });
-        (sink, Process { events, result: Ok(ExitStatus::Unknown) })
+        (sink, Process { events, pid: None, result: Ok(ExitStatus::Unknown) })
+    }
+
+    fn running_pid(&mut self) -> Option<i32> {
+        while let Ok(event) = self.events.try_recv() {
+            self.handle(event);
+        }
+        self.pid
     }
 
     /// Waits until no process of the generation is left. It is safe to cancel and to repeat.
     async fn wait(&mut self) {
         while let Some(event) = self.events.recv().await {
-            match event {
-                ProcessEvent::Started { .. } => {}
-                ProcessEvent::Exited(status) => self.result = Ok(status),
-                ProcessEvent::Emptied => self.events.close(),
-                ProcessEvent::Failed(error) => {
-                    self.result = Err(error.to_string());
-                    self.events.close();
-                }
+            self.handle(event);
+        }
+    }
+
+    fn handle(&mut self, event: ProcessEvent) {
+        match event {
+            ProcessEvent::Started { .. } => {}
+            ProcessEvent::Exited(status) => {
+                self.pid = None;
+                self.result = Ok(status);
+            }
+            ProcessEvent::Emptied => self.events.close(),
+            ProcessEvent::Failed(error) => {
+                self.pid = None;
+                self.result = Err(error.to_string());
+                self.events.close();
             }
         }
     }
+}
+
+/// Returns the end of a timeout. One that is too long for the clock never ends in practice.
+fn deadline_after(time: Duration) -> Instant {
+    Instant::now() + time.min(Duration::from_secs(u32::MAX.into()))
 }
 
 fn signal_name(number: i32) -> String {
@@ -269,6 +312,34 @@ fn file(state: &Path, path: &str) -> PathBuf {
     directory(state).join(format!("{:016x}", fnv1a(path.bytes())))
 }
 
+fn order_file(state: &Path) -> PathBuf {
+    directory(state).join("order")
+}
+
+pub(crate) fn save_order(state: &Path, order: &StopOrder) -> io::Result<()> {
+    fs::create_dir_all(directory(state))?;
+    let bytes = serde_json::to_vec(order)?;
+    atomic_file::replace_unsynced(&order_file(state), bytes, atomic_file::PRIVATE)
+}
+
+/// Sorts services into the stages of the saved order. Those that it lacks stop first.
+fn in_stages(
+    state: &Path,
+    services: impl Iterator<Item = StopInstructions>,
+) -> Vec<Vec<StopInstructions>> {
+    let bytes = fs::read(order_file(state)).unwrap_or_default();
+    let order: StopOrder = serde_json::from_slice(&bytes).unwrap_or_default();
+
+    let mut stages: BTreeMap<Option<u32>, Vec<StopInstructions>> = BTreeMap::new();
+    for service in services {
+        let of_pool = || order.get(service.path.rsplit_once('/')?.0);
+        let stage = order.get(&service.path).or_else(of_pool).copied();
+        stages.entry(stage).or_default().push(service);
+    }
+    stages.into_values().collect()
+}
+
+/// Reads the instructions of all services. The file with the order does not parse as such.
 fn read_all(state: &Path) -> Vec<StopInstructions> {
     let files = fs::read_dir(directory(state)).into_iter().flatten().flatten();
     files.filter_map(|file| serde_json::from_slice(&fs::read(file.path()).ok()?).ok()).collect()
@@ -286,11 +357,10 @@ pub(crate) fn forget_all(state: &Path) {
 
 /// Returns how long the services of this state directory may take to stop without their program.
 pub(crate) fn longest_stop(state: &Path) -> Duration {
-    read_all(state)
-        .iter()
-        .map(|service| service.timeout)
-        .fold(MIN_TIMEOUT, Duration::max)
-        .saturating_mul(2)
+    let stages = in_stages(state, read_all(state).into_iter());
+    let times =
+        stages.iter().filter_map(|stage| stage.iter().map(StopInstructions::longest_time).max());
+    times.fold(DEFAULT_TIMEOUT, Duration::saturating_add)
 }
 
 /// Starts the thread that stops the services, and returns the keeper's end of its channel. Returns
@@ -328,15 +398,23 @@ async fn stop_all(channel: OwnedFd, state: &Path, saved: Vec<StopInstructions>) 
                 &found.path,
                 found.generation,
                 &WorkerPlan::default(),
-                Some(MIN_TIMEOUT),
+                Some(DEFAULT_TIMEOUT),
             )
         });
     }
 
-    // Generations are numbered in start order.
-    let mut stops: JoinSet<()> =
-        services.into_values().rev().map(|it| it.carry_out(os.clone())).collect();
-    while stops.join_next().await.is_some() {}
+    let mut stages = Vec::new();
+    for services in in_stages(state, services.into_values().rev()) {
+        let adopted = services.into_iter().map(|service| (service.adopt(&os), service));
+        stages.push(adopted.collect::<Vec<_>>());
+    }
+    for stage in stages {
+        let mut stops = JoinSet::new();
+        for (process, service) in stage {
+            stops.spawn(service.carry_out(os.clone(), process));
+        }
+        while stops.join_next().await.is_some() {}
+    }
 
     forget_all(state);
     os.disconnect(false);

@@ -143,9 +143,9 @@ pub(crate) fn install_handlers() -> io::Result<()> {
     Ok(())
 }
 
-/// Exits with the status of a program that SIGTERM has terminated. Exit handlers do not run,
-/// because that of a driver library may wait for the very call that hangs.
-pub(crate) fn exit_at_once() -> ! {
+/// Exits without running exit handlers, because that of a driver library may wait for the very call
+/// that hangs.
+pub(crate) fn exit_at_once(status: i32) -> ! {
     // SAFETY: the call takes no pointers.
-    unsafe { libc::_exit(128 + libc::SIGTERM) }
+    unsafe { libc::_exit(status) }
 }

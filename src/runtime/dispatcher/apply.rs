@@ -349,6 +349,10 @@ impl Dispatcher {
             Verb::Apply(Box::new(Apply { tree, instances: keys }))
         };
         self.feed_engine(Event::Request { id: request, path: id, verb });
+
+        // An apply that stops children changes the order only afterwards.
+        self.save_stop_order();
+        self.stop_order.invalidate();
         done
     }
 

@@ -151,6 +151,7 @@ impl Dispatcher {
                 self.annotations.forget(path);
             }
             definition.install(&mut self.table, &self.tasks);
+            self.stop_order.invalidate();
             self.publisher.reorder();
             self.dynamic.definitions.insert(path.clone(), definition);
         }

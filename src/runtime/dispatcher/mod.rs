@@ -36,6 +36,7 @@ mod group;
 pub(super) mod impact;
 pub(super) mod inbox;
 mod kept_stops;
+mod last_stop;
 mod monitoring;
 mod outdated;
 mod persist;
@@ -251,6 +252,7 @@ struct Dispatcher {
     saved: Arc<Saved>,
     persistence: Persistence,
     recovery: PanicRecovery,
+    stop_order: last_stop::SavedOrder,
 
     // The published view.
     publisher: Publisher,
@@ -412,6 +414,7 @@ impl Dispatcher {
             saved: handle.saved,
             persistence,
             recovery: PanicRecovery::default(),
+            stop_order: Default::default(),
             publisher: Publisher::new(
                 handle.view,
                 handle.publication,

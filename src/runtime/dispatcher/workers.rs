@@ -133,6 +133,8 @@ impl Dispatcher {
         key: Key,
         incident: Incident,
     ) {
+        self.include_in_stop_order(&worker.child);
+
         let generation = worker.generation;
         let restored = self.persistence.restored_notifications.remove(&*worker.child.path);
         let restored = restored.filter(|notified| notified.generation == generation.0);

@@ -43,6 +43,7 @@ pub enum Severity {
 /// An error or a warning. Its [`fmt::Display`] form is the text that users see, without a final
 /// newline.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Diagnostic {
     /// How serious the problem is.
     pub severity: Severity,
@@ -64,13 +65,13 @@ impl Diagnostic {
     }
 
     /// Sets the hint.
-    pub fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
+    pub(crate) fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
         self.hint = Some(hint.into());
         self
     }
 
     /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
-    pub fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
+    pub(crate) fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
         if hint.is_some() {
             self.hint = hint;
         }
@@ -78,21 +79,21 @@ impl Diagnostic {
     }
 
     /// Sets the list of allowed values.
-    pub fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
+    pub(crate) fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
         self.allowed = Some(allowed.into());
         self
     }
 
     /// Prefixes the message with a child's path. Duplicates are detected before the path is added,
     /// so a problem is reported for only one item of an `each`.
-    pub fn about(&mut self, path: &str) -> &mut Diagnostic {
+    pub(crate) fn about(&mut self, path: &str) -> &mut Diagnostic {
         self.message = format!("{path} {}", self.message);
         self
     }
 
     /// Appends "in PATH" to the message, to name the child that it concerns.
     /// Does nothing if `path` is empty.
-    pub fn within(&mut self, path: &str) -> &mut Diagnostic {
+    pub(crate) fn within(&mut self, path: &str) -> &mut Diagnostic {
         if !path.is_empty() {
             self.message = format!("{} in {path}", self.message);
         }

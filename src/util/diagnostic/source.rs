@@ -98,6 +98,7 @@ const BLOCK: usize = 512;
 
 /// A position in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Place {
     /// The file name as shown in messages.
     pub file: String,

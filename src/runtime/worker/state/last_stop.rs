@@ -9,7 +9,7 @@ impl WorkerState {
     pub(super) fn save_stop_instructions(&self, first_hook: usize) {
         let Some(state) = self.context.tasks.directory() else { return };
         let plan = self.plan();
-        if !StopInstructions::are_needed(&plan, self.shutdown()) {
+        if plan.task {
             return;
         }
 
