@@ -1,7 +1,7 @@
 //! The disks of the example sites, which can run full and drop unsynced data at a power cut.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -50,8 +50,17 @@ impl Disk {
     pub fn fill(&self) {
         let ballast = File::options().create(true).append(true).open(self.path().join("ballast"));
         let mut ballast = ballast.expect("a file");
-        let error = io::copy(&mut io::repeat(0).take(1 << 30), &mut ballast).expect_err("it fills");
-        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        // ext4 refuses a large write early, and a sync frees the blocks that it has reserved.
+        for size in [1 << 20, 1 << 10, 1 << 10] {
+            let block = vec![0; size];
+            let error = loop {
+                if let Err(error) = ballast.write_all(&block) {
+                    break error;
+                }
+            };
+            assert_eq!(error.kind(), ErrorKind::StorageFull);
+            ballast.sync_all().expect("it can be synced");
+        }
     }
 
     pub fn make_room(&self) {
