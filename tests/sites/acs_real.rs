@@ -540,16 +540,20 @@ fn nothing_of_acs_starts_without_the_saved_environment() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");
     acs.write("acs.env", &format!("ACS_TMP={}\nACS_HOST=127.0.0.1\n", acs.file("tmp").display()));
-
-    let mut register = acs.command("acs-scripts/acs-container");
-    let output = register.args(["register", "c", "py", "4000"]).output().expect("the script runs");
     let advice = "save the ACS login environment";
+
+    let mut launcher = acs.command("acs-scripts/acs-launch");
+    let output = launcher.args(["c", "--", "maciContainer"]).output().expect("the launcher runs");
     assert!(String::from_utf8_lossy(&output.stderr).contains(advice), "{output:?}");
 
-    let tree = acs.file("acs.toml");
-    let output = acs.bed.command().arg("run").arg(tree).output().expect("woodward runs");
-    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && text.contains(advice), "{text}");
+    let acs = acs.start();
+    acs.bed.wait("the naming service to be parked", |bed| {
+        let status = bed.client(&["status", "acs/naming"]);
+        let text = String::from_utf8_lossy(&status.stdout);
+        text.contains("parked") && text.contains(advice)
+    });
+    assert_eq!(acs.lines("calls"), [""; 0]);
+    acs.bed.stop();
 }
 
 #[test]
