@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use lettre::address::Envelope;
 use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Tls, TlsParameters};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 
@@ -46,8 +46,8 @@ enum Encryption {
     /// Uses STARTTLS if the server offers it.
     Opportunistic,
     /// Uses STARTTLS if the server offers it, and accepts any certificate. Mail servers talk to
-    /// each other this way, and many have a self-signed certificate. It is never used with a
-    /// login.
+    /// each other this way, and many have a self-signed certificate. If the handshake fails, the
+    /// mail is sent without TLS. It is never used with a login.
     Unverified,
     Off,
 }
@@ -116,19 +116,23 @@ impl Server {
         })
     }
 
+    /// Reads the system's CA certificates, so it may block.
+    fn tls_parameters(&self) -> Result<TlsParameters, String> {
+        let accepts_any = self.encryption == Encryption::Unverified;
+        let builder = TlsParameters::builder(self.host.clone())
+            .dangerous_accept_invalid_certs(accepts_any)
+            .dangerous_accept_invalid_hostnames(accepts_any);
+        builder.build().map_err(|error| error.to_string())
+    }
+
     /// Reads the password and the system's CA certificates, so it may block.
     pub(super) fn transport(&self) -> Result<AsyncSmtpTransport<Tokio1Executor>, String> {
-        let parameters = || {
-            let accepts_any = self.encryption == Encryption::Unverified;
-            let builder = TlsParameters::builder(self.host.clone())
-                .dangerous_accept_invalid_certs(accepts_any)
-                .dangerous_accept_invalid_hostnames(accepts_any);
-            builder.build().map_err(|error| error.to_string())
-        };
         let tls = match self.encryption {
-            Encryption::Implicit => Tls::Wrapper(parameters()?),
-            Encryption::Required => Tls::Required(parameters()?),
-            Encryption::Opportunistic | Encryption::Unverified => Tls::Opportunistic(parameters()?),
+            Encryption::Implicit => Tls::Wrapper(self.tls_parameters()?),
+            Encryption::Required => Tls::Required(self.tls_parameters()?),
+            Encryption::Opportunistic | Encryption::Unverified => {
+                Tls::Opportunistic(self.tls_parameters()?)
+            }
             Encryption::Off => Tls::None,
         };
         let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host)
@@ -139,6 +143,26 @@ impl Server {
             builder = builder.credentials(Credentials::new(user.clone(), password.read()?));
         }
         Ok(builder.build())
+    }
+
+    /// Returns whether the server answers and offers STARTTLS, but no TLS session comes of it. The
+    /// error of a delivery does not show at which step it has failed.
+    async fn has_broken_tls(&self) -> bool {
+        let copy = self.clone();
+        let Ok(Ok(parameters)) = spawn_blocking(move || copy.tls_parameters()).await else {
+            return false;
+        };
+        let hello = ClientId::Domain(self.hello.clone());
+        let address = (self.host.clone(), self.port);
+        let connected = AsyncSmtpConnection::connect_tokio1(address, None, &hello, None, None);
+        let Ok(mut connection) = connected.await else { return false };
+
+        let is_broken =
+            connection.can_starttls() && connection.starttls(parameters, &hello).await.is_err();
+        if !is_broken {
+            connection.abort().await;
+        }
+        is_broken
     }
 
     /// Adds a remedy to the errors that come from mixing up `smtp://` and `smtps://`.
@@ -212,10 +236,30 @@ fn default_hello(node: &str) -> String {
     default_sender(if is_better { &host } else { node }).replacen("woodward@", "", 1)
 }
 
+/// Sends the email. As mail servers do, it tries again without TLS after a failed handshake, unless
+/// the URL has a login or asks for TLS.
+pub(super) async fn send(
+    server: &Server,
+    settings: &Settings,
+    notification: &Notification,
+    reached: &mut Vec<String>,
+) -> Result<Receipt, DeliveryError> {
+    let result = send_once(server, settings, notification, reached).await;
+    if result.is_ok()
+        || server.encryption != Encryption::Unverified
+        || !server.has_broken_tls().await
+    {
+        return result;
+    }
+
+    let plain = Server { encryption: Encryption::Off, ..server.clone() };
+    send_once(&plain, settings, notification, reached).await
+}
+
 /// Sends the email to all recipients that are not in `reached`. If the server rejects it, each
 /// recipient is tried separately, so that an unknown address or a full mailbox does not affect the
 /// others.
-pub(super) async fn send(
+async fn send_once(
     server: &Server,
     settings: &Settings,
     notification: &Notification,

@@ -1,6 +1,7 @@
 """A mail server (aiosmtpd) and an HTTPS webhook for tests/real/alerts.rs.
 
-Usage: alert_servers.py plain|starttls|smtps. Prints the two ports, and appends what the servers receive to the file `received`.
+Usage: alert_servers.py plain|starttls|old-starttls|smtps. Prints the two ports, and
+appends what the servers receive to the file `received`.
 """
 
 import asyncio
@@ -47,12 +48,16 @@ class Webhook(http.server.BaseHTTPRequestHandler):
 async def main(mode: str) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("server.pem", "server.key")
+    if mode == "old-starttls":
+        # woodward's TLS library has no ciphers in CBC mode.
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers("ECDHE-ECDSA-AES128-SHA")
     webhook = http.server.HTTPServer(("127.0.0.1", 0), Webhook)
     webhook.socket = context.wrap_socket(webhook.socket, server_side=True)
     threading.Thread(target=webhook.serve_forever, daemon=True).start()
 
     def session() -> Any:
-        starttls = context if mode == "starttls" else None
+        starttls = context if mode in ("starttls", "old-starttls") else None
         return smtp.SMTP(
             Mailbox(), hostname="mail.test", tls_context=starttls, authenticator=authenticate, auth_require_tls=False
         )

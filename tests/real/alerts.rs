@@ -117,6 +117,15 @@ fn the_name_in_a_certificate_matters_only_if_the_certificate_is_verified() {
 }
 
 #[test]
+fn a_failed_handshake_is_followed_by_plain_text_only_without_a_login() {
+    let mut servers = Servers::start("old-starttls");
+
+    assert_eq!(servers.mail("smtp://localhost:PORT", "ca.pem"), "clear mail\n");
+    assert_eq!(servers.mail("smtp://ops:word@localhost:PORT", "ca.pem"), "");
+    assert_eq!(servers.mail("smtp://localhost:PORT?tls=required", "ca.pem"), "");
+}
+
+#[test]
 fn smtps_is_encrypted_from_the_start() {
     let mut servers = Servers::start("smtps");
     assert_eq!(
