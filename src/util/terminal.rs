@@ -5,16 +5,20 @@
 use std::borrow::Cow;
 
 /// Removes escape sequences, and replaces other control characters except tabs and line breaks by
-/// `?`.
+/// `?`. That includes the controls that change the direction of the text after them.
 pub(crate) fn inert(text: &str) -> Cow<'_, str> {
     inert_except(text, &[])
 }
 
 /// Like [`inert`], but keeps the colour codes with the parameters in `colours`.
 pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> {
-    // This test has no early exit, so that it is vectorized. 0xC2 begins the C1 controls in UTF-8.
+    // This test has no early exit, so that it is vectorized. In UTF-8, 0xC2 begins the C1
+    // controls, and 0xE2 the bidirectional controls.
     let is_suspect = |byte: u8| {
-        (byte < b' ') & (byte != b'\n') & (byte != b'\t') | (byte == 0x7f) | (byte == 0xc2)
+        (byte < b' ') & (byte != b'\n') & (byte != b'\t')
+            | (byte == 0x7f)
+            | (byte == 0xc2)
+            | (byte == 0xe2)
     };
     if !text.bytes().fold(false, |found, byte| found | is_suspect(byte)) {
         return Cow::Borrowed(text);
@@ -36,10 +40,16 @@ pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> 
         match c {
             '\r' if rest.starts_with('\n') => {}
             '\t' | '\n' => out.push(c),
-            _ => out.push(if c.is_control() { '?' } else { c }),
+            _ => out.push(if c.is_control() || reorders_text(c) { '?' } else { c }),
         }
     }
     Cow::Owned(out)
+}
+
+/// Returns whether a character is an embedding, an override or an isolate (Unicode Annex 9), with
+/// which a text can appear to say something else.
+fn reorders_text(c: char) -> bool {
+    matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns the parameters of an escape sequence, if it is a colour code.
@@ -64,8 +74,8 @@ pub(crate) fn sequence_length(text: &[u8]) -> Option<usize> {
 
 /// Escapes the control characters that JSON allows in a string, which leaves its value unchanged.
 pub(crate) fn escape_in_json(json: &str) -> Cow<'_, str> {
-    let is_unescaped = |c: char| ('\x7f'..='\u{9f}').contains(&c);
-    if memchr::memchr2(0x7f, 0xc2, json.as_bytes()).is_none() {
+    let is_unescaped = |c: char| ('\x7f'..='\u{9f}').contains(&c) || reorders_text(c);
+    if memchr::memchr3(0x7f, 0xc2, 0xe2, json.as_bytes()).is_none() {
         return Cow::Borrowed(json);
     }
 
@@ -89,6 +99,7 @@ mod tests {
         assert_eq!(inert("5 °C\t€\r\nnext\n"), "5 °C\t€\nnext\n");
         assert_eq!(inert("\x1b]0;title\x07\x1b[2J\u{9b}1m\r\x7f\x1b["), "?]0;title??1m???[");
         assert_eq!(inert("\x1b[2J\x1b[H\x1b[?25l\x1b(B\x1bcready\x1b]0;open\n"), "ready?]0;open\n");
+        assert_eq!(inert("a\u{202e}b\u{2066}c – שלום"), "a?b?c – שלום");
         assert_eq!(inert_except("\x1b[32mup\x1b[8m!\x1b[0m", &["32", "0"]), "\x1b[32mup!\x1b[0m");
     }
 
