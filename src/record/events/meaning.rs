@@ -336,6 +336,11 @@ impl FactLine {
         }
     }
 
+    /// Returns whether the event ends a saved stop that its unmounted disk still has.
+    pub(crate) fn leaves_saved_stop(&self) -> bool {
+        self.has_kind(EventKind::Saved) && self.marks().subject.is_some()
+    }
+
     /// Returns the PID of a `started` event.
     pub(crate) fn started_pid(&self) -> Option<i32> {
         if let EventData::Started { pid, .. } = self.event() { pid } else { None }

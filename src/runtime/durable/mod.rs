@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -95,6 +95,8 @@ struct Shared {
     record: Record,
     files: Mutex<files::Files>,
     copies: Mutex<BTreeMap<PathBuf, copies::RunCopy>>,
+    /// The task's watcher, once it has one.
+    watcher: Mutex<Weak<watch::Watcher>>,
     /// Wakes the task.
     work: Notify,
     /// Wakes the callers that wait for a result.
@@ -121,6 +123,7 @@ impl Durable {
             record,
             files: Mutex::default(),
             copies: Mutex::default(),
+            watcher: Mutex::default(),
             work: Notify::new(),
             progress: Notify::new(),
             is_closing: AtomicBool::new(false),
@@ -189,6 +192,12 @@ impl Durable {
     pub(in crate::runtime) fn failure(&self, data: &Data) -> Option<String> {
         let error = self.shared.files.locked().error(data);
         error.or_else(|| self.shared.copy_failure(data))
+    }
+
+    /// Returns the mount point of the file system of the stored files, if that has been unmounted.
+    pub(in crate::runtime) fn missing_mount(&self) -> Option<PathBuf> {
+        let watcher = self.shared.watcher.locked().upgrade()?;
+        watcher.missing_mount()
     }
 
     /// Waits briefly for the pending writes, before a successor replaces this daemon.

@@ -64,6 +64,14 @@ impl MountWatcher {
         }
     }
 
+    /// Returns the mount point of a file system that is gone now.
+    pub(super) fn missing(&self) -> Option<PathBuf> {
+        match self.compare(mount_points().ok()?) {
+            Mounted::Missing(point) => Some(point),
+            Mounted::AsAtFirst | Mounted::Covered(_) => None,
+        }
+    }
+
     fn compare(&self, mut points: Vec<PathBuf>) -> Mounted {
         let directories = self.directories.locked();
         let is_above =

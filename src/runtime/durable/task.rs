@@ -139,7 +139,7 @@ impl Task {
             Mounted::Covered(_) => self.shared.files.locked().doubt_all(),
             Mounted::Missing(point) => {
                 problem = Some(format!(
-                    "the file system of the state directory is no longer mounted at {}; until it is mounted again, a reboot may undo new saved stops, variables, revisions and silences",
+                    "the file system of the state directory is no longer mounted at {}; until it is mounted again, --save is refused, and a reboot may undo new revisions and silences",
                     point.display()
                 ));
             }
@@ -158,6 +158,8 @@ impl Task {
             && batch.iter().any(|attempt| attempt.is_guarded)
         {
             self.watcher = Watcher::new().ok().map(Arc::new);
+            *self.shared.watcher.locked() =
+                self.watcher.as_ref().map(Arc::downgrade).unwrap_or_default();
         }
 
         let Some((results, is_watched)) = self.run_batch(batch).await else { return };

@@ -57,6 +57,11 @@ impl Watcher {
         Ok(())
     }
 
+    /// See [`MountWatcher::missing`].
+    pub(super) fn missing_mount(&self) -> Option<PathBuf> {
+        self.mounts.as_ref()?.missing()
+    }
+
     /// Waits for the next changes. It is safe to cancel.
     pub(super) async fn changes(&self) -> Vec<Change> {
         let Some(mounts) = &self.mounts else { return self.file_changes().await };

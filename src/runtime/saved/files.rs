@@ -12,6 +12,7 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::{Decisions, SUFFIX};
 use crate::util::atomic_file;
+use crate::util::fstab::BareMounts;
 use crate::util::input::{self, READ_TIMEOUT, hang};
 use crate::util::report::{Code, Failure};
 
@@ -91,7 +92,20 @@ pub(super) async fn probe(
     })
 }
 
+/// Returns the mount point above the directory that `/etc/fstab` lists and that has nothing mounted.
+pub(super) fn bare_mount(directory: &Path) -> Option<PathBuf> {
+    BareMounts::read().above(directory).map(|point| point.path.clone())
+}
+
+pub(super) fn describe_unmounted(point: &Path) -> String {
+    format!("the file system of the state directory is not mounted at {}", point.display())
+}
+
 pub(super) fn require_disk(directory: &Path) -> io::Result<()> {
+    if let Some(point) = bare_mount(directory) {
+        return Err(io::Error::other(describe_unmounted(&point)));
+    }
+
     // The disk may have been full when woodward started.
     atomic_file::create_directory(directory, 0o700)?;
     if statfs(directory)?.filesystem_type() == TMPFS_MAGIC {

@@ -31,6 +31,7 @@ use super::{Closed, Handle, Who};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Marks;
 use crate::record::format::rfc3339;
 use crate::record::state::{self, Cause};
 use crate::record::view::State;
@@ -454,6 +455,7 @@ impl Handle {
     async fn probe(&self, tree: &str, changes: Changes) -> Result<(), Failure> {
         let Storage::Directory(directory) = self.storage(tree)? else { return Ok(()) };
         self.check_listed(directory)?;
+        self.check_mounted(tree)?;
 
         let mut decisions = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
         apply_changes(&mut decisions, changes);
@@ -461,6 +463,20 @@ impl Handle {
             files::check(directory).await?;
         }
         files::probe(directory, tree, &decisions).await
+    }
+
+    /// Returns the mount point of the state directory's file system, if a tree stores its
+    /// decisions there and it is not mounted.
+    fn missing_mount(&self, tree: &str) -> Option<PathBuf> {
+        let Ok(Storage::Directory(directory)) = self.storage(tree) else { return None };
+        self.durable.missing_mount().or_else(|| files::bare_mount(directory))
+    }
+
+    /// Fails if a file would be written below the mount point, where the next run does not find it.
+    fn check_mounted(&self, tree: &str) -> Result<(), Failure> {
+        let Some(point) = self.missing_mount(tree) else { return Ok(()) };
+        Err(Failure::new(Code::Failed, files::describe_unmounted(&point))
+            .hint("mount it again, or repeat the command without --save"))
     }
 
     /// Returns whether the stop of exactly this path is saved.
@@ -481,7 +497,18 @@ impl Handle {
             ),
             ..failure
         })?;
-        let event = saved_event(path, format!("saved stop removed by {who}"), &who);
+        let event = match self.missing_mount(ChildPath::new(path).tree()) {
+            Some(point) => {
+                let text = format!(
+                    "saved stop ended by {who}, but it remains on the disk: {}; mount it again before woodward exits, or the next run keeps {path} stopped",
+                    files::describe_unmounted(&point)
+                );
+                let subject = point.to_string_lossy();
+                saved_event(path, text, &who)
+                    .with_part(Marks { subject: Some(&subject), ..Marks::default() })
+            }
+            None => saved_event(path, format!("saved stop removed by {who}"), &who),
+        };
         self.inbox.post(Input::SavedStop(Box::new(event)));
         let answered = self.post_request(path, Verb::Start, who);
         drop(turn);
@@ -533,7 +560,10 @@ impl Handle {
                 ));
             }
         }
-        Ok(())
+
+        self.check_mounted(ChildPath::new(path).tree()).map_err(|failure| {
+            failure.hint(format!("mount it again, or stop it without saving: woodward stop {path}"))
+        })
     }
 
     fn storage(&self, tree: &str) -> Result<Storage<'_>, Failure> {
@@ -593,8 +623,18 @@ impl Handle {
             && !local_changes.is_empty()
         {
             self.check_listed(directory)?;
+            let only_removes = local_changes.iter().all(|(_, new)| new.is_none());
             apply_changes(&mut local, local_changes);
-            self.write_decisions(directory, tree, &local).await?;
+            match self.check_mounted(tree) {
+                Ok(()) => self.write_decisions(directory, tree, &local).await?,
+                // A start must work without the disk. The writer updates the file when it is back.
+                Err(_) if only_removes => {
+                    let data = Data::Decisions(tree.to_owned());
+                    let file = files::file(directory, tree);
+                    self.durable.put(data, file, files::encode(&local).into());
+                }
+                Err(failure) => return Err(failure),
+            }
             self.saved.update(|known| known.store(tree, Ok(local)));
             self.guard_saved();
         }

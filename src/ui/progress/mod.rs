@@ -142,6 +142,9 @@ impl ProgressPrinter {
                 self.has_taken_port = true;
                 format!("warning: {}\n", printable(&fact.text))
             }
+            Step::Fact(fact) if fact.leaves_saved_stop() => {
+                format!("warning: {}\n", printable(&fact.text))
+            }
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines, .. } => {
                 let is_up = problem.is_none()
