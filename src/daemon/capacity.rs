@@ -1,6 +1,7 @@
 //! Warns before startup if the trees have more services than one woodward can run on this host.
 
 use nix::sys::resource::{Resource, getrlimit};
+use woodward_keeper::reserve::{FOR_DAEMON, RESERVE};
 use woodward_keeper::wire::SLOTS;
 
 use crate::plan::{Output, Plan, Probe, WorkerPlan};
@@ -33,7 +34,7 @@ fn warning_for_limit<'w>(
              hint: split the services into several trees and run a separate woodward for each"
         ));
     }
-    let needed = theirs + services.min(OVERHEAD.0) + OVERHEAD.1;
+    let needed = theirs + services.min(OVERHEAD.0) + OVERHEAD.1 + (RESERVE + FOR_DAEMON) as u64;
     let enough = (needed + RESERVED_FOR_STARTS).next_multiple_of(1000);
     (needed + RESERVED_FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
         format!(

@@ -10,10 +10,11 @@ use crate::daemon::{DaemonState, SECOND};
 use crate::image::Step;
 use crate::keeper::{Keeper, SlotOwner, entry_event};
 use crate::lease::LeaseState;
+use crate::requests::NO_DESCRIPTORS;
 use crate::start::{Failure, ImageSource, NO_LEASE, StartRequest};
-use crate::sys;
 use crate::table::{EntryImage, EntryState, ProcessEntry};
 use crate::wire::Status;
+use crate::{reserve, sys};
 
 /// The delay between SIGCHLD and the scan for orphans. Waiting for any child makes the kernel walk
 /// over all children, and reaping an orphan is not urgent.
@@ -47,6 +48,10 @@ impl Keeper {
         let lease = name.map_or(LeaseState::Unbound, |name| self.lease.state_for(name));
         if lease == LeaseState::Invalid {
             return self.table.set_state(slot, EntryState::Failed(NO_LEASE));
+        }
+
+        if self.table.get(slot).is_some_and(|entry| !reserve::allows_start(entry)) {
+            return self.table.set_state(slot, EntryState::Failed(NO_DESCRIPTORS));
         }
 
         self.table.save_cloning(slot);

@@ -174,7 +174,14 @@ impl Keeper {
         if self.exit_code_if_done().is_some() {
             return;
         }
-        if self.is_being_replaced() { self.replace(now) } else { self.start_daemon(now) }
+
+        self.daemon_reserve.clear();
+        if self.is_being_replaced() {
+            self.replace(now);
+        } else {
+            self.start_daemon(now);
+        }
+        self.refill_daemon_reserve();
     }
 
     pub fn start_daemon(&mut self, now: u64) {

@@ -134,6 +134,8 @@ struct LogPipe {
 /// All log pipes, indexed by the slot that the daemon chose.
 pub(crate) struct LogPipes {
     logs: Vec<Option<LogPipe>>,
+    /// The number of pipes in `logs`.
+    count: usize,
     epoll: Epoll,
     /// The slots of the pipes that are temporarily not in `epoll`.
     unwatched: Vec<u32>,
@@ -153,6 +155,7 @@ impl LogPipes {
         sys::check(unsafe { libc::ftruncate(page.as_raw_fd(), 4096) })?;
         Ok(LogPipes {
             logs: Vec::new(),
+            count: 0,
             epoll: Epoll::new()?,
             unwatched: Vec::new(),
             turn: Turn::map(&page)?,
@@ -165,6 +168,10 @@ impl LogPipes {
     /// Returns a descriptor that is readable when any of the watched pipes is.
     pub fn fd(&self) -> RawFd {
         self.epoll.fd()
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
     }
 
     /// Returns whether the keeper is the one that reads the log pipes.
@@ -188,12 +195,14 @@ impl LogPipes {
         }
         self.epoll.add(fifo.as_raw_fd(), libc::EPOLLIN, u64::from(slot))?;
         self.logs[slot as usize] = Some(LogPipe { fifo, segment, registered: true });
+        self.count += 1;
         Ok(())
     }
 
     pub fn drop(&mut self, slot: u32) {
         self.unwatched.retain(|unwatched| *unwatched != slot);
         if let Some(log) = self.logs.get_mut(slot as usize).and_then(Option::take) {
+            self.count -= 1;
             self.epoll.remove(log.fifo.as_raw_fd());
         }
     }
@@ -207,6 +216,7 @@ impl LogPipes {
         for log in &mut self.logs {
             if let Some(log) = log.take_if(|log| !log.registered) {
                 self.epoll.remove(log.fifo.as_raw_fd());
+                self.count -= 1;
                 stale.push(log.fifo);
             }
         }

@@ -183,6 +183,8 @@ pub(crate) struct Keeper {
     pub shutdown: Shutdown,
     pub orphans: Orphans,
     pub held: HeldDescriptors,
+    /// Descriptors that are closed just before a daemon is started, so that the start finds some.
+    pub daemon_reserve: Vec<OwnedFd>,
 
     // ---- log pipes ----
     pub logs: LogPipes,
@@ -423,6 +425,7 @@ impl Keeper {
             shutdown: Shutdown::default(),
             orphans: Orphans::default(),
             held: HeldDescriptors::default(),
+            daemon_reserve: Vec::new(),
             logs,
             log_monitor: LogMonitor::Draining,
             lease: Lease::default(),

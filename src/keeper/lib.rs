@@ -78,6 +78,7 @@ mod old_kernel;
 mod process_tree;
 mod replace;
 mod requests;
+pub mod reserve;
 pub mod rights;
 mod saved_table;
 mod setup;

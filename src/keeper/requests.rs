@@ -19,9 +19,9 @@ use crate::wire::{Malformed, Order, Records};
 
 /// How long the daemon has to exit after its `Exit` request.
 const DAEMON_EXIT_TIMEOUT: u64 = 5 * SECOND;
-/// The failure of a start whose descriptors could not be received, because the keeper ran out of
-/// descriptors.
-const NO_DESCRIPTORS: Failure = Failure { step: crate::image::Step::Prepare, errno: libc::EMFILE };
+/// The failure of a start for which the keeper has too few descriptors.
+pub(crate) const NO_DESCRIPTORS: Failure =
+    Failure { step: crate::image::Step::Prepare, errno: libc::EMFILE };
 
 impl Keeper {
     /// Starts using a channel to a new daemon, which first receives the snapshot.
@@ -204,7 +204,11 @@ impl Keeper {
             Order::Log { slot } => {
                 let fifo = descriptors.next().ok_or(())?;
                 let segment = descriptors.next().ok_or(())?;
-                self.logs.put(slot, fifo, segment).map_err(drop)?;
+                self.logs.drop(slot);
+                // The daemon reads a pipe that the keeper lacks, and only its absence blocks it.
+                if self.may_keep_log_pipe() {
+                    self.logs.put(slot, fifo, segment).map_err(drop)?;
+                }
             }
             Order::DropLog { slot } => self.logs.drop(slot),
             // A stand-in reads no output, and the services must still be able to write theirs.

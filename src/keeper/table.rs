@@ -201,6 +201,7 @@ impl Table {
         if !entry.is_used() {
             entry.name = name.into();
             entry.generation = 0;
+            entry.start_order = 0;
         }
         (entry.name() == name).then_some(entry)
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 
 use crate::support::bed::{Bed, kill};
-use crate::support::daemon::daemon_pid;
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// Returns this many services, as TOML tables with the name `table`.
 fn sleepers(table: &str, services: usize) -> String {
@@ -209,4 +209,29 @@ fn check_warns_about_a_descriptor_limit_that_is_too_low() {
     let said = check(1024);
     assert!(said.contains("1024 file descriptors") && said.contains("ulimit -Hn 3000"), "{said}");
     assert!(!check(3000).contains("descriptors"));
+}
+
+#[test]
+fn at_the_descriptor_limit_starts_fail_but_alerts_restarts_and_a_new_daemon_work() {
+    let mut bed = Bed::new();
+    bed.settings(&format!("alert_command = 'touch {}/alerted'", bed.path().display()));
+    let pool = "[[child]]\nid = 'w${n}'\neach.n = 80\ncommand = 'sleep 1000'\nlimit.intensity = 0";
+    bed.write("tree.toml", &format!("id = 't'\norder = 'dependencies'\n{pool}"));
+    bed.run_with(&["tree.toml"], |command| with_descriptors(command, 256));
+
+    bed.wait("the alert", |bed| bed.path().join("alerted").exists());
+    let in_state = |bed: &Bed, state: &str| -> Vec<serde_json::Value> {
+        bed.status().into_iter().skip(1).filter(|row| row["state"] == state).collect()
+    };
+    bed.wait("every start", |bed| in_state(bed, "up").len() + in_state(bed, "parked").len() == 80);
+    let running = in_state(&bed, "up");
+    assert!(running.len() > 30, "{} services run", running.len());
+    let parked = in_state(&bed, "parked");
+    let why = bed.client_ok(&["events", parked[0]["path"].as_str().expect("a path")]);
+    assert!(why.contains("its limit of 256 file descriptors"), "{why}");
+
+    kill_the_daemon(&bed);
+    bed.wait("the adoption", |bed| in_state(bed, "up").len() == running.len());
+    bed.client_ok(&["restart", running[0]["path"].as_str().expect("a path")]);
+    bed.stop();
 }

@@ -1,5 +1,6 @@
 //! Sets up woodward's own process: its signals, memory, async runtime and run state.
 
+pub(crate) mod descriptors;
 pub mod detach;
 pub(crate) mod library_thread;
 pub(crate) mod locale;

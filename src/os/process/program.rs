@@ -436,6 +436,9 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
         Some(Step::Cgroup) => "cgroup".to_owned(),
         Some(Step::Session) => "session".to_owned(),
         Some(Step::Descriptors) => "descriptors".to_owned(),
+        Some(Step::Prepare | Step::Clone) if errno == libc::EMFILE => {
+            return crate::os::own_process::descriptors::limit_reached();
+        }
         Some(Step::Clone) => "new process".to_owned(),
         Some(Step::Prepare) | None => "preparing the process".to_owned(),
     };

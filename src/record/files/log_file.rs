@@ -19,6 +19,7 @@ use super::permissions::LogPermissions;
 use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;
 use crate::os::clock;
+use crate::os::own_process::descriptors;
 use crate::plan::{Overflow, Stamp, WorkerPlan};
 use crate::record::destinations::console::{format_lines, json_message};
 use crate::record::destinations::detached_log;
@@ -295,6 +296,7 @@ impl LogFileHandle {
             return AppendOutcome::Written;
         }
 
+        let was_open = writer.file.file.is_open();
         let token = batch.source.token;
         if !writer.has_written {
             writer.has_written = true;
@@ -334,6 +336,10 @@ impl LogFileHandle {
         let outcome = writer.file.append(&bytes, lines, continued.is_some(), notice);
         writer.is_idle &= batch.origin.ended || self.log.is_paused();
         writer.close_if_idle();
+        // At the descriptor limit, the file is opened for each write, so that the reserve stays free.
+        if !was_open && !descriptors::is_reserve_free() {
+            writer.file.file.close();
+        }
 
         let fails = matches!(outcome, AppendOutcome::Failed { .. });
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {

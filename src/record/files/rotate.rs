@@ -217,6 +217,11 @@ impl RotatingFile {
         }
     }
 
+    /// Returns whether the file is open.
+    pub(super) fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// Closes an internal file that an operator has deleted to free space, so that the next append
     /// creates a new one.
     pub(in crate::record) fn close_if_deleted(&mut self) {

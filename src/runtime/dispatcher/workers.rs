@@ -12,6 +12,7 @@ use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time
 use super::gates::Gate;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
+use crate::os::own_process::descriptors;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Marks;
@@ -160,11 +161,28 @@ impl Dispatcher {
     /// when the plan changes.
     fn shared_child(&mut self, id: PathId, key: Key) -> Option<Arc<Child>> {
         let path = self.engine.path(id);
-        let planned = self.table.worker(key).map(|entry| &entry.plan);
-        if let Some(child) = self.children.get(&*path)
-            && planned.is_some_and(|planned| planned.ptr_eq(&child.plan))
+        let entry = self.table.worker(key)?;
+        let known = self.children.get(&*path).filter(|child| !child.lacks_descriptors);
+        if let Some(child) = known
+            && entry.plan.ptr_eq(&child.plan)
         {
             return Some(child.clone());
+        }
+
+        // A child that has run before still has its descriptors.
+        let has_process = !entry.plan.task && entry.plan.external().is_none();
+        if known.is_none() && has_process && !descriptors::has_room_for_service() {
+            let mut child = Child::new(
+                path.as_str().into(),
+                entry.plan.clone(),
+                entry.shutdown,
+                &entry.success,
+                None,
+            );
+            child.lacks_descriptors = true;
+            let child = Arc::new(child);
+            self.children.insert(child.path.clone(), child.clone());
+            return Some(child);
         }
         self.make_child(&path, key)
     }

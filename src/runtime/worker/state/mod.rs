@@ -110,6 +110,8 @@ pub(in crate::runtime) struct Child {
     success: Box<[Status]>,
     /// The stream that captures its output, if the output is captured.
     pub(in crate::runtime) stream: Option<Stream>,
+    /// Whether its start must fail, because woodward is at its descriptor limit.
+    pub(in crate::runtime) lacks_descriptors: bool,
 }
 
 impl Child {
@@ -120,7 +122,7 @@ impl Child {
         success: &[Status],
         stream: Option<Stream>,
     ) -> Child {
-        Child { path, plan, shutdown, success: success.into(), stream }
+        Child { path, plan, shutdown, success: success.into(), stream, lacks_descriptors: false }
     }
 
     /// Returns the program for the `first` start or for a restart. It is built on demand to save

@@ -91,6 +91,10 @@ impl WorkerState {
         }
 
         if n == 0 && matches!(helper, Helper::Idle) {
+            if self.child.lacks_descriptors {
+                let error = crate::os::own_process::descriptors::limit_reached();
+                return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
+            }
             if self.must_wait_for_mount() {
                 return None;
             }
