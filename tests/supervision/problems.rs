@@ -293,3 +293,20 @@ fn why_names_the_give_up_before_the_last_start() {
     }
     bed.stop();
 }
+
+#[test]
+fn the_parked_instances_of_a_pool_are_one_problem_for_each_cause() {
+    let child =
+        |id: &str, keys: &str| format!("[[child]]\nid = '{id}'\nlimit.intensity = 0\n{keys}\n");
+    let pool =
+        child("w${n}", "each.n = 4\ncommand = ['sh', '-c', 'test ${n} = 3 && exit 2; exit 1']");
+    let other = child("other", "command = 'false'");
+    let bed = start("", &format!("id = 't'\norder = 'dependencies'\n{pool}{other}"));
+
+    bed.wait("three problems", |bed| {
+        let status = String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned();
+        let names_two = |line: &str| line.contains("also down") && line.matches("t/w").count() == 2;
+        status.contains("\n3 problems:") && status.lines().any(names_two)
+    });
+    bed.stop();
+}

@@ -93,6 +93,12 @@ impl Engine {
         rows
     }
 
+    /// Returns the [pool number](crate::spec::Worker::pool) of the worker at this path, or 0.
+    pub fn pool_of(&self, id: PathId) -> u32 {
+        let worker = self.paths[id].child.and_then(|child_index| self.child[child_index].worker());
+        worker.map_or(0, |worker| worker.pool)
+    }
+
     /// Returns the last exit status of the first essential worker in the tree `root`, or `None` if
     /// there is no such worker or it has never exited.
     pub fn essential_exit(&self, root: PathId) -> Option<Exit> {

@@ -80,6 +80,8 @@ pub(crate) struct ChildState {
     pub overdue_from: Option<Time>,
     /// Whether its restart type is `temporary`. Only its own daemon knows this.
     pub is_temporary: bool,
+    /// The number that it shares with its siblings from one `each`, if it is parked. Otherwise 0.
+    pub parked_pool: u32,
     /// The service without `ready` that a parked one-shot follows. Only its own daemon knows this.
     pub unprobed_predecessor: Option<Box<str>>,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
@@ -223,6 +225,7 @@ impl ChildState {
             protection: None,
             overdue_from: None,
             is_temporary: false,
+            parked_pool: 0,
             unprobed_predecessor: None,
             is_outdated: false,
             is_parked_without_trial: false,

@@ -256,6 +256,7 @@ impl Annotations {
             cause: cause.map(Box::new),
             entered: Some(row.since),
             is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
+            parked_pool: if state == State::Parked { engine.pool_of(row.path) } else { 0 },
             unprobed_predecessor: match state {
                 State::Parked => {
                     engine.unprobed_predecessor(row.path).map(|id| engine.path(id).into())

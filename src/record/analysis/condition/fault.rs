@@ -225,9 +225,47 @@ impl Forest<'_> {
             }
         }
 
+        let mut faults = self.merge_parked_pools(faults);
         faults.extend(own_failures);
         faults.extend(self.faults_of_stopped_siblings());
         faults
+    }
+
+    /// Makes one fault of the instances of a pool that are parked for the same cause. The instance
+    /// that was parked first stands for the others, so that a further one opens no new problem.
+    fn merge_parked_pools(&self, faults: Vec<RowFault>) -> Vec<RowFault> {
+        let mut merged: Vec<RowFault> = Vec::new();
+        // The position of each merged fault, and the row that stands for it.
+        let mut pools: HashMap<_, Vec<(usize, &ChildState)>> = HashMap::new();
+
+        for mut fault in faults {
+            let node = self.by_path.get(&fault.path).map(|&at| &self.nodes[at]);
+            let Some(node) = node.filter(|node| node.row.parked_pool != 0) else {
+                merged.push(fault);
+                continue;
+            };
+
+            let row = &*node.row;
+            let known = pools.entry((node.parent, row.parked_pool)).or_default();
+            let is_alike = |at: usize| {
+                merged[at].kind == fault.kind && merged[at].root_cause == fault.root_cause
+            };
+            let Some((at, first)) = known.iter_mut().find(|(at, _)| is_alike(*at)) else {
+                known.push((merged.len(), row));
+                merged.push(fault);
+                continue;
+            };
+
+            let shared = &mut merged[*at];
+            if row.entered < first.entered {
+                *first = row;
+                std::mem::swap(shared, &mut fault);
+            }
+            shared.affected.push(fault.path);
+            shared.affected.extend(fault.affected);
+            shared.still_running.extend(fault.still_running);
+        }
+        merged
     }
 
     /// Returns the fault of a service that has failed by itself, and that a dependency now keeps
