@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Read;
 
-use crate::support::bed::{Bed, is_alive, kill};
+use crate::support::bed::{Bed, has_closed_its_files, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// Runs `woodward run` again with the same file, and waits until the daemon responds.
@@ -251,4 +251,57 @@ fn no_output_is_lost_when_keeper_and_daemon_die() {
     let missing: Vec<u64> = (1..=last).filter(|n| all.binary_search(n).is_err()).collect();
     assert_eq!(missing, [0; 0], "of {last} lines");
     bed.stop();
+}
+
+#[test]
+fn the_result_of_a_oneshot_that_exits_without_a_keeper_is_called_unknown() {
+    let script = "touch begun; until [ -e go ]; do sleep 0.02; done";
+    let mut bed = Bed::started(&format!(
+        "{}[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = ['sh', '-c', {script:?}]",
+        stable_tree(&["a"])
+    ));
+    bed.wait("the run", |bed| {
+        bed.path().join("begun").exists() && bed.row("t/job")["pid"].is_i64()
+    });
+    let pid = bed.pid("t/job");
+
+    kill_keeper(&mut bed, true);
+    bed.write("go", "");
+    bed.wait("the process to be reaped", |_| !fs::exists(format!("/proc/{pid}")).unwrap_or(true));
+    run_again(&mut bed);
+
+    bed.wait("the verdict", |bed| bed.state("t/job") == "parked");
+    let reason = bed.row("t/job")["reason"].to_string();
+    assert!(reason.contains("its result is unknown"), "{reason}");
+    bed.stop();
+}
+
+#[test]
+fn a_keeper_without_a_daemon_is_not_reported_as_absent() {
+    let mut bed = Bed::new();
+    let run = bed.path().join("run");
+    bed.settings(&format!(
+        "runtime_directory = {run:?}\nstate_directory = {:?}",
+        bed.path().join("state")
+    ));
+    bed.write("tree.toml", &stable_tree(&["a"]));
+    let command = |args: &[&str]| {
+        bed.command().env_remove("WOODWARD_SOCKET").args(args).output().expect("it runs")
+    };
+    let started = String::from_utf8(command(&["run", "-d", "tree.toml"]).stdout).expect("text");
+    let pid = started.split_once("pid ").and_then(|(_, rest)| rest.split(';').next());
+    let keeper: i32 = pid.and_then(|pid| pid.parse().ok()).expect(&started);
+    let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children"));
+    let children = children.expect("the keeper runs");
+    let daemon = children.split(' ').next().and_then(|pid| pid.parse().ok()).expect("a daemon");
+
+    // A keeper that is stopped starts no daemon, like one at the limit on processes.
+    kill(keeper, libc::SIGSTOP);
+    kill(daemon, libc::SIGKILL);
+    bed.wait("the daemon to be gone", |_| has_closed_its_files(daemon));
+    let said = String::from_utf8(command(&["status"]).stderr).expect("text");
+    kill(keeper, libc::SIGCONT);
+
+    bed.wait("the shutdown", |_| command(&["shutdown"]).status.success());
+    assert!(said.contains(&format!("woodward is running (pid {keeper})")), "{said}");
 }

@@ -197,11 +197,17 @@ pub(in crate::cli) fn prepare(
     let mut places =
         host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
             let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
-            if init {
-                failure.hint("give the container a writable directory with --tmpfs /run")
-            } else {
-                failure
+            if !init {
+                return failure;
             }
+            let is_named = args.state.is_some() || !settings.runtime_directory.as_os_str().is_empty();
+            failure.hint(if is_named {
+                "choose a writable directory, such as one below /tmp in a container with --tmpfs /tmp"
+            } else if nix::unistd::geteuid().is_root() {
+                "give the container a writable directory with --tmpfs /run"
+            } else {
+                "give the container a writable directory with --tmpfs /tmp"
+            })
         })?;
     if places.history.is_none() && !settings.state_directory.as_os_str().is_empty() {
         // The operator expects this directory to be used, so the daemon must report that it cannot

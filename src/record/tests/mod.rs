@@ -530,6 +530,51 @@ async fn a_hung_disk_does_not_delay_other_disks() {
     wait_until("the file that was held up", || there(&shm.path().join("hangs"), "one")).await;
 }
 
+#[tokio::test]
+async fn a_destination_that_takes_none_of_its_waiting_lines_is_a_problem() {
+    let bed = Fixture::with_file(None, 0, None);
+    let mut stalled = std::collections::BTreeSet::new();
+    let mut check = || bed.record.0.sinks.check_for_stalls(&mut stalled, Duration::from_millis(20));
+    let source = bed.stream.source.as_ref().expect("captured");
+    let [output::stream::Sink::File(file, _)] = source.sinks.as_slice() else {
+        panic!("it goes to a file")
+    };
+
+    let disk = file.log.hang();
+    assert_eq!(check(), None, "no line is waiting");
+    bed.write("one\n");
+    wait_until("the problem", || check().is_some() && bed.kinds().len() > 1).await;
+    check();
+    assert_eq!(bed.kinds(), ["daemon_started", "output_lost"]);
+
+    drop(disk);
+    assert_eq!(bed.file().await, "one\n");
+    assert_eq!(check(), None);
+    assert_eq!(bed.kinds(), ["daemon_started", "output_lost", "output_back"]);
+}
+
+#[tokio::test]
+async fn the_next_daemon_notes_the_lines_that_a_log_file_could_not_take() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("a.log");
+    let worker = worker(Output::File { file: file.clone(), max_size: None, keep: 0 });
+    std::fs::create_dir(&file).expect("in the way");
+
+    let first = open_record(dir.path(), false);
+    let writer = first.stream(&worker, "t/a").expect("a stream").writer().expect("captured");
+    File::from(writer.try_clone().expect("a descriptor")).write_all(b"1\n2\n").expect("written");
+    closed(&first).await;
+    drop((first, writer));
+
+    std::fs::remove_dir(&file).expect("away");
+    let next = open_record(dir.path(), false);
+    let stream = next.stream(&worker, "t/a").expect("a stream");
+    closed(&next).await;
+    assert_eq!(stream.dropped(), 2);
+    let text = std::fs::read_to_string(&file).expect("a file");
+    assert!(text.contains("woodward: 2 lines dropped by the previous daemon\n"), "{text}");
+}
+
 /// Opens a record in `dir`, as a new daemon would.
 fn open_record(dir: &Path, history: bool) -> Record {
     let history = history.then(|| dir.join("history"));
@@ -664,9 +709,8 @@ async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
 #[tokio::test]
 async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
     let mut journal = None;
-    let bed = Fixture::with_journal(&worker(Output::Auto), |path| {
-        journal = UnixDatagram::bind(path).ok()
-    });
+    let dropping = WorkerPlan { log_drops: true, ..worker(Output::Auto) };
+    let bed = Fixture::with_journal(&dropping, |path| journal = UnixDatagram::bind(path).ok());
     let journal = journal.expect("a socket");
     bed.stream.begin(1, 0);
 

@@ -90,7 +90,8 @@ pub(crate) fn shut_down_with_progress(
     }
 
     let mut progress = ShutdownProgress::default();
-    let streamed = follow_shutdown(client, endpoint, request, wait, &mut services, &mut progress);
+    let streamed =
+        follow_shutdown(client, endpoint, request, wait, &has_exited, &mut services, &mut progress);
     let ShutdownProgress { has_begun, unwritten, containers, failed_stops } = progress;
     if request.no_wait && has_begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
@@ -194,6 +195,7 @@ fn follow_shutdown(
     endpoint: &Endpoint,
     request: &Request<'_>,
     wait: Option<&WaitMonitor>,
+    has_exited: &dyn Fn() -> bool,
     services: &mut Processes,
     progress: &mut ShutdownProgress,
 ) -> Result<(), ApiError> {
@@ -208,7 +210,8 @@ fn follow_shutdown(
     };
 
     wait_for_all_services();
-    let streamed = own_wait::send(client, endpoint, route, |text| {
+    let route = own_wait::cancellable(endpoint, route);
+    let streamed = client.follow_until_exit(endpoint, route, has_exited, &mut |text: &str| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         match &step {
             Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),

@@ -438,9 +438,10 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 /// Describes a failure or an exit, such as `was killed` or `exited with code 1`.
 fn describe_failure_or_exit(event: &FactLine) -> Option<String> {
     Some(match (event.meaning(), event.exit().and_then(|end| end.error)) {
-        _ if event.has_kind(EventKind::StartFailed) => {
-            format!("could not be started: {}", event.outcome())
-        }
+        _ if event.has_kind(EventKind::StartFailed) => match event.exit_status() {
+            Some(Exit::Unknown) => "exited unobserved, so its result is unknown".to_owned(),
+            _ => format!("could not be started: {}", event.outcome()),
+        },
         (Meaning::Failure(Failure::Unhealthy), _) => "failed its health check".to_owned(),
         (Meaning::Failure(Failure::TimedOut), _) => "was not ready in time".to_owned(),
         (Meaning::Failure(_) | Meaning::NormalExit | Meaning::Stopped, Some(error)) => {
