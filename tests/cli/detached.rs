@@ -170,3 +170,30 @@ fn logs_reads_each_line_of_the_background_log_once() {
     });
     check(&bed, &["shutdown"], 0, &[]);
 }
+
+#[test]
+fn a_noisy_service_does_not_rotate_away_the_error_of_another() {
+    let mut bed = Bed::new();
+    bed.settings("journal = 'off'");
+    let quiet =
+        child("a.b", "echo payment failed; seq 2000; exec sleep 1000", "ready.log = '2000'");
+    let noisy = "seq -f %0999.0f 10000; echo finished; exec sleep 1000";
+    run(&bed, &format!("{quiet}{}", child("b", noisy, "ready.log = 'finished'")), 0, &[]);
+
+    // An earlier release has written this line.
+    let history = bed.path().join("state/t/history");
+    let earlier = "2020-01-01T00:00:00.000Z t/a.b: payment declined\n";
+    std::fs::write(history.join("woodward.log.old"), earlier).expect("the directory exists");
+    let search = ["logs", "a.b", "--grep", "payment", "--state", "state"];
+    let output = check(&bed, &search, 0, &["payment declined", "payment failed"]);
+    assert_eq!(output.matches("payment").count(), 2, "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+    check(&bed, &search, 69, &["payment failed"]);
+
+    let size = |name: &str| history.join(name).metadata().expect("the file exists").len();
+    assert!(size("t+b.log") <= 4 << 20 && size("t+b.log.1") <= 4 << 20);
+    assert!(bed.read("state/t/history/t+b.log").ends_with("Z t/b: finished\n"));
+    assert!(!bed.read("state/t/history/woodward.log").contains("payment"));
+    check(&bed, &["forget", "t", "--state", "state"], 0, &[]);
+    assert!(!history.join("t+b.log").exists());
+}

@@ -307,6 +307,30 @@ impl Drop for Frozen<'_> {
 }
 
 #[test]
+fn a_shutdown_beside_a_frozen_log_disk_returns_and_counts_the_lost_lines() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    let script =
+        "echo first; until [ -e go ]; do sleep 0.02; done; seq 100; touch printed; exec sleep 1000";
+    let log = disk.join("a.log");
+    let tree = format!(
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', {script:?}]\noutput.file = {log:?}"
+    );
+    bed.write("tree.toml", &tree);
+    bed.run(&["tree.toml", "--set", "flush_within=200ms"]);
+    bed.wait("the first line", |_| fs::read_to_string(&log).is_ok_and(|text| text == "first\n"));
+
+    let _frozen = Frozen(&disk);
+    disk.must("fsfreeze --freeze disk");
+    bed.write("go", "");
+    bed.wait("the output", |bed| bed.path().join("printed").exists());
+
+    let shutdown = bed.client(&["shutdown", "--timeout", "1m"]);
+    let said = String::from_utf8_lossy(&shutdown.stderr);
+    assert!(shutdown.status.success() && said.contains("up to 100 lines"), "{shutdown:?}");
+}
+
+#[test]
 fn events_that_overflow_the_queue_of_the_history_are_a_problem() {
     let disk = Disk::new();
     let mut bed = Bed::new();
@@ -358,23 +382,27 @@ fn a_disk_that_is_mounted_again_gets_what_it_has_missed() {
     let mut bed = Bed::new();
     disk.boot(&mut bed);
     bed.client_ok(&["stop", "--save", "web"]);
-    disk.must("mkdir spare && mount --bind disk spare");
+    disk.must("mkdir spare && mount --bind disk spare && umount -l disk");
+
+    let web = bed.client(&["start", "web"]);
+    let said = String::from_utf8_lossy(&web.stdout) + String::from_utf8_lossy(&web.stderr);
+    assert!(web.status.success() && said.contains("remains on the disk"), "{web:?}");
+    let pids = [bed.pid("t/motor"), bed.pid("t/web")];
+    for command in [&["stop", "--save", "motor"][..], &["apply", "--var", "speed=2", "--save"]] {
+        let refused = bed.client(command);
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && said.contains("is not mounted at"), "{refused:?}");
+    }
+    assert_eq!([bed.pid("t/motor"), bed.pid("t/web")], pids);
 
     let is_reported = |bed: &Bed| status(bed).contains("is no longer mounted");
-    let while_unmounted = |commands: &[&[&str]], is_stored: &str| {
-        disk.must("umount -l disk");
-        bed.wait("the warning", is_reported);
-        for command in commands.iter() {
-            bed.client_ok(command);
-        }
-        disk.must("mount --bind spare disk");
-        bed.wait("the disk to be up to date", |bed| !is_reported(bed) && disk.succeeds(is_stored));
-    };
-    while_unmounted(&[&["stop", "--save", "motor"]], "grep -q motor spare/state/t.saved.json");
-    while_unmounted(
-        &[&["start", "motor"], &["start", "web"]],
-        "test ! -e spare/state/t.saved.json",
-    );
+    bed.wait("the warning", is_reported);
+    disk.must("test -e spare/state/t.saved.json && mount --bind spare disk");
+    bed.wait("the disk to be up to date", |bed| {
+        !is_reported(bed) && disk.succeeds("test ! -e spare/state/t.saved.json")
+    });
+    bed.client_ok(&["stop", "--save", "motor"]);
+    disk.must("grep -q motor spare/state/t.saved.json");
     disk.must("umount -l spare");
     bed.stop();
 }

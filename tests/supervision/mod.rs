@@ -56,6 +56,7 @@ mod scheduled_jobs;
 mod scheduling;
 mod services;
 pub(crate) mod shared_sockets;
+mod slow_output;
 mod slow_stops;
 mod sockets;
 mod stop_timeout;
