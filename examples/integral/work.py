@@ -100,7 +100,7 @@ class Worker:
 
     def work(self) -> None:
         """Makes one pass over the queue."""
-        errors = set()
+        errors: set[str] = set()
         for name in self.oldest_first():
             try:
                 with socket.socket(socket.AF_UNIX) as lock:
