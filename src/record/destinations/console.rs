@@ -17,6 +17,7 @@ use super::detached_log::{detached_log, prepare_write};
 use super::init_log::InitLog;
 use super::sink_thread::{JobHandler, note_progress};
 use super::supervisord::Entry;
+use crate::os::channels::pipe;
 use crate::plan::supervisord::with_program_names;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -174,8 +175,10 @@ impl Console {
         }
 
         while !text.is_empty() {
-            let newline = text.get(PIECE..).and_then(|rest| memchr::memchr(b'\n', rest));
-            let (piece, rest) = text.split_at(newline.map_or(text.len(), |at| PIECE + at + 1));
+            // A reader that keeps up gets as much as its pipe takes, which saves system calls.
+            let size = out.with_descriptor(pipe::room_in).unwrap_or(0).max(PIECE);
+            let newline = text.get(size..).and_then(|rest| memchr::memchr(b'\n', rest));
+            let (piece, rest) = text.split_at(newline.map_or(text.len(), |at| size + at + 1));
             self.write_counted(out, piece, batch);
             note_progress();
             text = rest;
