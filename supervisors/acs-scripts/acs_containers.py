@@ -66,16 +66,12 @@ def released_components(name: str) -> list[str]:
         return []
 
 
-def exit_file(name: str) -> Path:
-    """The file has the name of a container that has exited with 0, although the tree did not stop it."""
-    return instance_directory() / "containers" / name.replace("/", ":") / "exited"
-
-
-def exited_containers() -> set[str]:
-    found = set()
+def exited_containers() -> dict[str, Path]:
+    """Returns the containers that have exited with 0 although the tree did not stop them, each with the file that says so."""
+    found = {}
     for file in instance_directory().glob("containers/*/exited"):
         with suppress(FileNotFoundError):
-            found.add(file.read_text())
+            found[file.read_text()] = file
     return found
 
 
@@ -159,6 +155,8 @@ class Container:
         # These files exist once the tree has begun to stop the container, and once it is killed after its cleanup.
         self.stopping = self.directory / "stopping"
         self.cleaned_up = self.directory / "cleaned-up"
+        # This file has the container's name once it has exited with 0, although the tree did not stop it.
+        self.exited = self.directory / "exited"
         # This file lists the components that are released only after the exit.
         self.shared = self.directory / "shared"
         # This file has the clients of each component when the container became ready, for a stop without that manager.
@@ -171,7 +169,7 @@ class Container:
     def forget_last_run(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
-        remove(self.shared, self.clients, releases_file(self.name), exit_file(self.name))
+        remove(self.shared, self.clients, self.exited, releases_file(self.name))
 
     def save(self) -> None:
         self.forget_last_run()
