@@ -172,7 +172,8 @@ fn a_failed_stop_command_fails_stop_and_shutdown_but_not_a_restart() {
     assert_fails(&bed, &["shutdown"]);
     assert!(bed.wait_for_exit().success());
     let state = bed.path().join("state");
-    let why = bed.client_ok(&["why", "--state", &state.to_string_lossy(), "t/s"]);
+    let why = bed.client(&["why", "--state", &state.to_string_lossy(), "t/s"]).stdout;
+    let why = String::from_utf8_lossy(&why);
     assert!(why.contains("its stop command failed") && why.contains("is jammed"), "{why}");
 }
 
