@@ -87,12 +87,12 @@ fn a_limit_is_recorded_and_blocks_no_preview_on_a_phone_as_root() {
 }
 
 #[test]
-fn an_outage_is_visible_current_and_silenced_for_an_hour_on_a_wide_screen() {
+fn an_outage_is_visible_current_and_silenced_for_any_duration_on_a_wide_screen() {
     run("outage", "wide", FAILING);
 }
 
 #[test]
-fn an_outage_is_visible_current_and_silenced_for_an_hour_on_a_phone() {
+fn an_outage_is_visible_current_and_silenced_for_any_duration_on_a_phone() {
     run("outage", "phone", FAILING);
 }
 

@@ -11,8 +11,9 @@ use crate::record::format::is_within;
 use crate::runtime::changes::notice;
 use crate::runtime::plans::set;
 use crate::runtime::recovery::applied::{Applied, Source};
+use crate::safe_path;
 use crate::tree::{self, Options};
-use crate::util::input::{self, READ_TIMEOUT, hang};
+use crate::util::input::{READ_TIMEOUT, hang};
 
 /// The limits that an apply drops.
 #[derive(Clone)]
@@ -89,7 +90,7 @@ fn is_gone(plan: &Plan, path: &str) -> bool {
 /// Removes the limits of `paths` from the layer on disk. Returns its new text, or `None` if it has
 /// none of them.
 fn remove_from_disk(layer: &Path, tree: &str, paths: &[String]) -> io::Result<Option<String>> {
-    let text = match input::read(layer) {
+    let text = match safe_path::read(layer) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),

@@ -263,14 +263,15 @@ impl Reader {
             }
         }
         for (overlay, _) in overlays.iter().filter(|(_, used)| !used) {
-            if self.is_from_set(overlay) {
+            if !self.is_from_set(overlay) {
+                occurrences.extend(self.occurrences(overlay, level));
+            } else if self.report().errors() == 0 {
+                // After an error, the child may only be unreadable.
                 let path = format!("{}/{}", level.path, overlay.text("id").unwrap_or_default());
                 let message = format!(
                     "the limits that `woodward set` gave {path} are ignored, because the tree has no such child"
                 );
                 self.report().without_span(Severity::Warning, message);
-            } else {
-                occurrences.extend(self.occurrences(overlay, level));
             }
         }
         occurrences

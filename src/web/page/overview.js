@@ -78,7 +78,7 @@ function holdStillWhilePointing(cards, table, signal) {
   cards.addEventListener("pointerenter", () => window.clearTimeout(timer));
   table.addEventListener("pointermove", ({ clientY }) => {
     if (held.length === 0) {
-      held = [above, .../** @type {NodeListOf<HTMLElement>} */ (table.querySelectorAll("td.condition > div"))];
+      held = [above, .../** @type {NodeListOf<HTMLElement>} */ (table.querySelectorAll("tr[data-path], td.condition > div"))];
       const heights = held.map((element) => element.getBoundingClientRect().height);
       for (const [index, element] of held.entries()) element.style.height = `${heights[index]}px`;
       known = listed().map(keyOf);

@@ -145,13 +145,13 @@ export const screenScenarios = {
     await dialog(page).getByLabel("Duration").fill("soon");
     await page.keyboard.press("Enter");
     await dialog(page).getByRole("alert").waitFor();
-    await dialog(page).getByLabel("Duration").fill("1h");
+    await dialog(page).getByLabel("Duration").fill("1h30m");
     await checkLayout(page, "silence");
     await confirmDialog(page);
     const { silence } = await (await page.request.get(new URL("v1/problems", page.url()).href, {
       headers: { authorization: `Bearer ${process.argv[3].split("=").at(-1)}` },
     })).json().then(({ problems }) => problems[0]);
-    assert.equal(silence.until - silence.since, 3_600_000);
+    assert.equal(silence.until - silence.since, 90 * 60_000);
 
     // No event may be the reason for the next figure.
     await until(page, () => woodward("events", "t/fragile").includes("problem opened"));
@@ -184,10 +184,11 @@ export const screenScenarios = {
     await row(page, "t/twice").waitFor();
     woodward("signal", "t/twice", "KILL");
     await until(page, () => statusOf("t/twice").restarts === 1 && statusOf("t/twice").state === "up");
-    const recovered = Date.now();
 
     woodward("signal", "t/group/a", "KILL");
     await button(problemCard(page, "t/group"), "Restart group").click();
+    // The daemon has found this problem, so it has also seen that the other service is up.
+    const recovered = Date.now();
     await dialog(page).waitFor();
     assert.deepEqual(await listedInDialog(page, "Starts"), ["t/group/a", "t/group/b"]);
     await checkLayout(page, "restart");
@@ -217,8 +218,8 @@ export const screenScenarios = {
     await button(page, "All").click();
     await page.getByText(/^2 incidents.* and 60\d manual actions/).waitFor();
 
-    // A service has recovered when it has been well for ten seconds, which the daemon may notice a little later.
-    await page.waitForTimeout(Math.max(0, recovered + 15_000 - Date.now()));
+    // A service has recovered when it has been well for ten seconds.
+    await page.waitForTimeout(Math.max(0, recovered + 10_500 - Date.now()));
     const failed = Date.now();
     woodward("signal", "t/twice", "KILL");
     await visit(page, "#/");
