@@ -21,6 +21,7 @@
 //! supervisor stays responsive. It is saved as a pending start, which a new engine holds back
 //! again.
 
+use super::optional::Turn;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
 use crate::{Engine, PathId, Reason};
@@ -302,6 +303,7 @@ impl Engine {
             return is_early;
         };
 
+        self.dissolve_queue(child_index);
         // A supervisor notices by itself when the state of one of its children changes.
         if self.is_inherited(child_index, wait) || self.is_available(wait.dependency) {
             self.child[child_index].extensions().is_held_back = true;
@@ -351,7 +353,9 @@ impl Engine {
         } else {
             self.list_children(node_index)
         };
-        children.retain(|&it| self.child[it].is_held_back());
+        // A queued child gets its turn from the child in front of it.
+        let is_queued = |it: ChildIndex| matches!(self.turn_of(it), Some(Turn::Behind(_)));
+        children.retain(|&it| self.child[it].is_held_back() && !is_queued(it));
 
         for &child_index in &children {
             self.child[child_index].extensions().is_held_back = false;

@@ -24,6 +24,9 @@ pub(crate) enum Turn {
     /// yet.
     Unexamined,
     Awaits(PathId),
+    /// It is queued behind this waiting child, and so awaits whatever that child awaits. A chain of
+    /// such children is not examined again each time its head advances.
+    Behind(ChildIndex),
     Due,
 }
 
@@ -33,6 +36,8 @@ pub(crate) struct OptionalWaits {
     unexamined: BTreeSet<ChildIndex>,
     /// The children that wait for the progress of each path.
     waiting: BTreeMap<PathId, BTreeSet<ChildIndex>>,
+    /// The children that are queued behind each waiting child.
+    queued: BTreeMap<ChildIndex, BTreeSet<ChildIndex>>,
     /// When the next of the awaited attempts stops counting.
     pub deadline: Option<Time>,
 }
@@ -46,6 +51,7 @@ impl Engine {
     pub(crate) fn awaited_attempt(&self, child_index: ChildIndex) -> Option<PathId> {
         match self.turn_of(child_index)? {
             Turn::Awaits(path) if self.paths.contains(path) => Some(path),
+            Turn::Behind(earlier) => Some(self.child[earlier].path),
             _ => None,
         }
     }
@@ -165,8 +171,54 @@ impl Engine {
             Turn::Awaits(path) => {
                 self.optional_waits.waiting.entry(path).or_default().insert(child_index);
             }
-            Turn::Due => self.review_start(child_index),
+            Turn::Behind(earlier) => {
+                self.optional_waits.queued.entry(earlier).or_default().insert(child_index);
+            }
+            Turn::Due => {
+                self.review_start(child_index);
+                self.dissolve_queue(child_index);
+            }
         }
+    }
+
+    /// Lets the children that are queued behind this one wait on their own, because it no longer
+    /// waits only for a first attempt.
+    pub(crate) fn dissolve_queue(&mut self, child_index: ChildIndex) {
+        let mut queued = self.optional_waits.queued.remove(&child_index).unwrap_or_default();
+        queued.retain(|&it| self.has_turn(it, Turn::Behind(child_index)));
+        if queued.is_empty() {
+            return;
+        }
+
+        let turn = match self.turn_of(self.head_of_queue(child_index)) {
+            Some(Turn::Awaits(path)) => Turn::Awaits(path),
+            _ => Turn::Unexamined,
+        };
+        for later in queued {
+            self.set_turn(later, turn);
+        }
+    }
+
+    fn head_of_queue(&self, child_index: ChildIndex) -> ChildIndex {
+        let mut head = child_index;
+        while let Some(Turn::Behind(earlier)) = self.turn_of(head) {
+            head = earlier;
+        }
+        head
+    }
+
+    /// Returns whether a child can queue behind `earlier`, which then waits for nothing but a first
+    /// attempt.
+    fn can_queue_behind(&self, child_index: ChildIndex, earlier: ChildIndex) -> bool {
+        // A new plan can reverse the order of two waiting children.
+        let would_await_itself = || {
+            self.optional_waits.queued.contains_key(&child_index)
+                && self.head_of_queue(earlier) == child_index
+        };
+        matches!(self.turn_of(earlier), Some(Turn::Awaits(_) | Turn::Behind(_)))
+            && !self.is_past_first_attempt(earlier)
+            && self.wait_of(earlier).is_none()
+            && !would_await_itself()
     }
 
     fn has_turn(&self, child_index: ChildIndex, turn: Turn) -> bool {
@@ -197,8 +249,11 @@ impl Engine {
         self.child[child_index].extensions().turn = None;
 
         let others = self.starting_with(child_index, self.optional_predecessors(child_index));
-        let awaited = self.find_progress(others, Attempts::First);
-        self.set_turn(child_index, awaited.map_or(Turn::Due, Turn::Awaits));
+        let turn = match others.last().and_then(|&path| self.paths[path].child) {
+            Some(earlier) if self.can_queue_behind(child_index, earlier) => Turn::Behind(earlier),
+            _ => self.find_progress(others, Attempts::First).map_or(Turn::Due, Turn::Awaits),
+        };
+        self.set_turn(child_index, turn);
     }
 
     fn reexamine_ended_waits(&mut self) {

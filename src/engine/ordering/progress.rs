@@ -80,7 +80,7 @@ impl Engine {
             ChildStatus::Waiting => match self.turn_of(child_index) {
                 Some(Turn::Unexamined) => true,
                 // That wait ends by itself.
-                Some(Turn::Awaits(_)) => attempts == Attempts::All,
+                Some(Turn::Awaits(_) | Turn::Behind(_)) => attempts == Attempts::All,
                 Some(Turn::Due) | None => false,
             },
             ChildStatus::Pending { .. } => self.awaits_second_try(child_index),

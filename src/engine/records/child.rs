@@ -437,6 +437,9 @@ impl Engine {
     /// Sets the state of a child; nothing else may write it. Also updates the supervisor's
     /// counters, marks the child as changed, and wakes the supervisor if necessary.
     pub(crate) fn set_state(&mut self, child_index: ChildIndex, state: ChildStatus) {
+        if self.turn_of(child_index).is_some() {
+            self.dissolve_queue(child_index);
+        }
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
         let was_live = child.state.is_live();

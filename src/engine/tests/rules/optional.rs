@@ -1,6 +1,8 @@
 //! `optional_after` orders starts and stops that happen together, and means nothing else.
 
-use crate::play::{check, check_apply};
+use crate::play::{ScriptRunner, check, check_apply};
+use woodward_engine::Event;
+use woodward_engine::view::State;
 
 const SITE: &str = "supervisor t contains_failures order=dependencies intensity=9
      supervisor t/iocs contains_failures initial_start=retry intensity=9
@@ -106,5 +108,39 @@ fn a_cycle_through_both_keys_is_refused() {
         tree,
         &[("cycle", &tree.replace("t/a", "t/a optional_after=b"))],
         "boot => open t, start a, start b, ready t, reply ok\n apply of cycle => reply BadSpec",
+    );
+}
+
+fn chain(length: usize) -> String {
+    let links = (1..length).map(|n| format!("worker t/s{n} probe optional_after=s{}\n", n - 1));
+    format!("supervisor t order=dependencies\nworker t/s0 probe\n{}", String::from_iter(links))
+}
+
+#[test]
+fn a_step_of_a_chain_changes_only_the_rows_at_its_head() {
+    let mut runner = ScriptRunner::new(&chain(50));
+    runner.input("boot");
+    let engine = &mut runner.engine;
+    engine.take_changed(&mut Vec::new());
+
+    for head in 0..49 {
+        let row = engine.find(&format!("t/s{head}")).and_then(|path| engine.row(path)).unwrap();
+        assert_eq!(row.state, State::Starting);
+        engine.handle(runner.now, Event::Ready { generation: row.generation }, &mut Vec::new());
+
+        let mut changed = Vec::new();
+        engine.take_changed(&mut changed);
+        assert!(changed.len() <= 4, "{} rows have changed", changed.len());
+    }
+}
+
+#[test]
+fn the_rest_of_a_chain_does_not_wait_for_a_link_that_was_stopped() {
+    check(
+        &chain(5),
+        "boot => open t, start s0
+         s2: stop => reply ok
+         s0 ready => start s1, start s3
+         s3 ready => start s4",
     );
 }
