@@ -9,7 +9,8 @@ use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use super::successor::{Followed, connection_closed};
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Dropped;
-use crate::control::offline::LastKnown;
+use crate::control::offline::{self, LastKnown};
+use crate::control::places::Kept;
 use crate::control::target::{Target, invalid_response, query_each};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
@@ -76,13 +77,30 @@ fn events(args: &Args) -> Result<(), Failure> {
         no_response_note: NO_RESPONSE_NOTE,
     };
     let client = target.client();
-    match scope.select(client.as_ref().map_err(Failure::clone))? {
+    // A search cannot tell how far back to read until its paths are resolved.
+    let searches_later = output.searches_history() && !args.paths.is_empty();
+    let read = || {
+        if searches_later {
+            offline::last_runs(state, target.has_explicit_socket())
+        } else {
+            output.read_stored(&[])
+        }
+    };
+    match scope.select_in(client.as_ref().map_err(Failure::clone), &read)? {
         ResolvedScope::Running(client, queries) => output.show_running(client, &queries),
         ResolvedScope::Stored { known, paths, failure } => {
+            let known = if searches_later { output.read_stored(&paths) } else { known };
             output.show_stored(known, &paths);
             Err(failure)
         }
     }
+}
+
+/// The last events of a history, oldest first.
+struct Tail {
+    events: Vec<FactLine>,
+    /// Whether the history may have earlier events.
+    is_partial: bool,
 }
 
 /// Selects and prints events.
@@ -176,14 +194,38 @@ impl Output<'_> {
         }
     }
 
-    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events
-    /// in `recent` are removed.
+    /// Reads the end of a running daemon's history. The older events in `recent` are removed.
     fn read_needed(
         &self,
         directory: &Path,
         paths: &[String],
         recent: &mut Vec<FactLine>,
     ) -> io::Result<Vec<FactLine>> {
+        let kept = Kept { history: Some(directory.to_owned()), run: None };
+        let Tail { events, is_partial } = self.read_tail(&kept, paths)?;
+        if is_partial {
+            let known: HashSet<(u64, u64)> = events.iter().map(|fact| (fact.seq, fact.at)).collect();
+            let older = recent.iter().position(|fact| known.contains(&(fact.seq, fact.at)));
+            recent.drain(..older.unwrap_or(0));
+        }
+        Ok(events)
+    }
+
+    /// Reads what is needed of the histories of trees that are not running.
+    fn read_stored(&self, paths: &[String]) -> Vec<LastKnown> {
+        let read = |kept: &Kept| {
+            if self.searches_history() {
+                Some(steady(self.read_tail(kept, paths).ok()?.events))
+            } else {
+                offline::read_events(kept)
+            }
+        };
+        let Args { state, target, .. } = self.args;
+        offline::trees_with_events(state.as_deref(), target.has_explicit_socket(), &read)
+    }
+
+    /// Reads a history back to `--since`, or until it has the last `-n` events.
+    fn read_tail(&self, kept: &Kept, paths: &[String]) -> io::Result<Tail> {
         // A follower recognizes the events that `-n` has left out by having read them.
         let mut missing = match self.args.lines {
             Some(lines) if !self.args.follow => lines,
@@ -199,13 +241,9 @@ impl Output<'_> {
             is_partial = !is_clock_set && (fact.at < self.filter.since || missing == 0);
             is_partial
         };
-        let tail = history_tail::read_back_to(Some(directory), None, &mut is_first)?;
-        if is_partial {
-            let known: HashSet<(u64, u64)> = tail.iter().map(|fact| (fact.seq, fact.at)).collect();
-            let older = recent.iter().position(|fact| known.contains(&(fact.seq, fact.at)));
-            recent.drain(..older.unwrap_or(0));
-        }
-        Ok(tail)
+        let events =
+            history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first)?;
+        Ok(Tail { events, is_partial })
     }
 
     fn show_stored(&mut self, known: Vec<LastKnown>, paths: &[String]) {

@@ -85,7 +85,8 @@ fn list(args: &Args) -> Result<Code, Failure> {
         follow: false,
         no_response_note: NO_RESPONSE_NOTE,
     };
-    let (client, queries) = match scope.select(client.as_ref().map_err(Failure::clone))? {
+    let known = || offline::last_runs(scope.state, target.has_explicit_socket());
+    let (client, queries) = match scope.select_in(client.as_ref().map_err(Failure::clone), &known)? {
         ResolvedScope::Running(client, queries) => (client, queries),
         ResolvedScope::Stored { paths, failure, .. } => {
             return list_stored(args, &Query { paths, ..query }, failure);

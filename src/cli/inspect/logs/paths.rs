@@ -50,7 +50,16 @@ impl Scope<'_> {
         &self,
         client: Result<&'c Client, Failure>,
     ) -> Result<ResolvedScope<'c>, Failure> {
-        let known = || offline::known_trees(self.state, self.target.has_explicit_socket());
+        self.select_in(client, &|| offline::known_trees(self.state, self.target.has_explicit_socket()))
+    }
+
+    /// Like [`Scope::select`], for a command that needs only a part of the histories. `known` reads
+    /// that part.
+    pub fn select_in<'c>(
+        &self,
+        client: Result<&'c Client, Failure>,
+        known: &dyn Fn() -> Vec<LastKnown>,
+    ) -> Result<ResolvedScope<'c>, Failure> {
         let client = match client {
             Ok(client) => client,
             Err(failure) if failure.code == Code::NoDaemon && !self.follow => {
