@@ -11,6 +11,7 @@
 //!
 //! A difference that the tree cannot express is reported.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::graph::UnitGraph;
@@ -75,6 +76,20 @@ fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Unit
         }
     }
     found
+}
+
+fn is_related(relation: &Relation, from: usize, to: usize) -> bool {
+    relation.get(&from).is_some_and(|units| units.contains(&to))
+}
+
+fn reversed(relation: &Relation) -> Relation {
+    let mut reverse = Relation::new();
+    for (&from, units) in relation {
+        for &to in units {
+            reverse.entry(to).or_default().insert(from);
+        }
+    }
+    reverse
 }
 
 impl<'g> Activation<'g> {
@@ -175,9 +190,16 @@ impl<'g> Activation<'g> {
     /// would wait forever.
     pub fn drop_idle_waits(&self, after: &mut Relation) {
         for (late, elders) in after.iter_mut() {
-            let needed = reachable(&self.needs, [*late]);
-            elders.retain(|early| self.started.contains(early) || needed.contains(early));
+            let is_needed = self.needs_of(*late);
+            elders.retain(|early| self.started.contains(early) || is_needed(early));
         }
+    }
+
+    /// Returns a test for the units that `late` needs, directly or not. It follows the indirect
+    /// needs only on demand, because in a chain each unit has as many as there are units.
+    fn needs_of(&self, late: usize) -> impl Fn(&usize) -> bool {
+        let all = LazyCell::new(move || reachable(&self.needs, [late]));
+        move |early| is_related(&self.needs, late, *early) || all.contains(early)
     }
 
     /// Returns the waits that become `after`. The rest of the order becomes `optional_after`.
@@ -199,9 +221,9 @@ impl<'g> Activation<'g> {
         let mut binding = after.clone();
         for group in groups {
             for late in &group.members {
-                let needed = reachable(&self.needs, [*late]);
+                let is_needed = self.needs_of(*late);
                 binding.entry(*late).or_default().retain(|early| {
-                    needed.contains(early)
+                    is_needed(early)
                         || can_be_slow(early)
                         || self.jobs.contains(early)
                         || group.members.contains(early)
@@ -216,7 +238,11 @@ impl<'g> Activation<'g> {
 
         // An indirect wait stays indirect. With the slow unit in its own `after`, a service could
         // not restart while that unit is stopped or has failed.
+        let after_slow = reachable(&reversed(&order), slow.iter().copied());
         for late in in_order(self.members, after) {
+            if order.get(&late).is_none_or(|elders| elders.is_disjoint(&after_slow)) {
+                continue;
+            }
             let unawaited = &slow - &reachable(&binding, [late]);
             for &between in order.get(&late).into_iter().flatten() {
                 if !reachable(&order, [between]).is_disjoint(&unawaited) {
@@ -241,18 +267,31 @@ impl<'g> Activation<'g> {
         }
         let optional = self.tolerate_failures(services, &waits);
 
-        let repeating: Vec<(usize, Units)> = services
+        let repeating: Units = services
             .iter()
             .filter(|(at, service)| self.started.contains(*at) && self.repeats(service))
-            .map(|(at, _)| (*at, reachable(&self.pulls, [*at])))
+            .map(|(at, _)| *at)
             .collect();
+        let pulled_by = reversed(&self.pulls);
+
+        // Only these services can wait for a unit that they do not need.
+        let has_extra_wait =
+            |late: &usize| waits[late].iter().any(|early| !is_related(&self.needs, *late, *early));
+        let direct: Units = waits.keys().copied().filter(has_extra_wait).collect();
+        let with_extra_waits = &reachable(&reversed(&waits), direct.iter().copied()) | &direct;
 
         for (at, service) in services.iter_mut().filter(|(at, _)| !hooks.contains(*at)) {
             if self.started.contains(at) {
-                let starters =
-                    repeating.iter().filter(|(other, pulled)| other != at && pulled.contains(at));
-                self.report_activations(service, &starters.map(|(other, _)| *other).collect());
-                self.report_waits(service, &(&reachable(&waits, [*at]) - &optional));
+                let mut starters = Units::new();
+                // A service that restarts by itself needs no other unit to start it again.
+                if self.is_step(*at) || !self.repeats(service) {
+                    starters = &reachable(&pulled_by, [*at]) & &repeating;
+                    starters.remove(at);
+                }
+                self.report_activations(service, &starters);
+                if with_extra_waits.contains(at) {
+                    self.report_waits(service, &(&reachable(&waits, [*at]) - &optional));
+                }
             } else if !has_key(service, "autostart") {
                 service.lines.push(("autostart".to_owned(), "false".to_owned()));
                 let text = if self.untriggered.contains(at) {

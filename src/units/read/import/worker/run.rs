@@ -42,11 +42,12 @@ impl<'s> ServiceImporter<'s> {
         if let Some(file) = self.pid_file() {
             pairs.push(("PIDFILE".to_owned(), file));
         }
-        for (name, value) in self.assigned_variables() {
-            pairs.retain(|(other, _)| *other != name);
-            pairs.push((name, value));
-        }
-        let assigned: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
+        pairs.extend(self.assigned_variables());
+        // The last assignment to a variable wins.
+        let mut assigned = BTreeSet::new();
+        pairs.reverse();
+        pairs.retain(|(name, _)| assigned.insert(name.clone()));
+        pairs.reverse();
         if !self.generated {
             pairs.retain(|(name, value)| {
                 !unset.iter().any(|u| u == name || *u == format!("{name}={value}"))
