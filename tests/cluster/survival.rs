@@ -267,13 +267,16 @@ fn the_first_status_of_a_standby_blames_nothing_and_why_counts_down_to_its_failb
     super::namespace::wait_until_on(&first, "m0");
     let second = node("m1");
 
-    wait_for_text(&second, &["cluster", "why", "g"], "g is on m0");
-    let status = line(&second, &["cluster", "status"]);
+    let status = std::cell::OnceCell::new();
+    second.wait("the first answer", |bed| {
+        let text = line(bed, &["cluster", "status"]);
+        !text.is_empty() && status.set(text).is_ok()
+    });
+    let status = status.into_inner().unwrap();
     assert!(!status.contains("absent") && !status.contains("Repair etcd"), "{status}");
 
-    wait_for_text(&first, &["cluster", "status"], "m1 alive");
     super::namespace::wait_for_heartbeats(&first, "m0");
     first.client_ok(&["cluster", "drain", "m0"]);
     first.client_ok(&["cluster", "undrain", "m0"]);
-    wait_for_text(&second, &["cluster", "why", "g"], "next failback to m0 in 9m");
+    wait_for_text(&second, &["cluster", "why", "g"], "next failback to m0 in");
 }

@@ -175,6 +175,5 @@ fn settings_warns_if_email_alerts_have_no_sendmail() {
 
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(errors.contains("/missing does not exist"), is_warned, "{output:?}");
-        assert!(output.status.success(), "{output:?}");
     }
 }

@@ -138,12 +138,12 @@ pub(super) fn needs_operator(group: &str, node: &str) -> Finding {
         group,
         headline: format!("{group} is down, and its failover needs an operator"),
         cause: format!(
-            "{node} sends no heartbeats, and may still have the disk mounted. {group} has no `fencing`, and a second \
-             mount would destroy its data."
+            "{node} sends no heartbeats and may still have the disk mounted, and {group} has no `fencing`. Power off \
+             {node}, and then run `woodward cluster confirm {node}`."
         ),
         advice: format!(
-            "Power off {node}, and then run `woodward cluster confirm {node}`. If {node} rejoins first, {group} starts by \
-             itself."
+            "Confirm only when you have verified that {node} is off, because a second mount would destroy the data. If \
+             {node} rejoins first, {group} starts by itself."
         ),
     };
     let finding = text.until(EventKind::GroupActive, format!("{group} is up again"));

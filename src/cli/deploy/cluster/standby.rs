@@ -162,6 +162,9 @@ fn describe(status: &ClusterStatus, part: &Part) -> String {
         Some(node) if status.absence == Some(Away::NoStore) && part.phase.is_none() => {
             format!("{}: last seen on {node}; this node cannot reach etcd", part.group)
         }
+        Some(node) if part.waits.is_some() => {
+            format!("{}: down; its takeover waits until {node} is known to be off", part.group)
+        }
         _ => describe_location(part, status.at),
     }
 }
