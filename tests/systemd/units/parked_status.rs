@@ -11,7 +11,8 @@ fn crashing(id: &str, script: &str, keys: &str) -> String {
 /// Waits until a unit is parked, and returns its status without the lines of the journal.
 fn parked(bed: &mut Bed, systemctl: &str, unit: &str) -> String {
     bed.wait(&format!(
-        "{systemctl} -q is-failed {unit} && {systemctl} show -P StatusText {unit} | grep 'stays down'"
+        "{systemctl} show -P StatusText {unit} | grep 'stays down' \
+         && {systemctl} is-active {unit} | grep -xE 'failed|inactive'"
     ));
     bed.sh_unchecked(&format!("{systemctl} status --full --lines=0 {unit}"))
 }
@@ -35,6 +36,7 @@ fn a_parked_unit_has_the_exit_status_of_its_service() {
         ("hook", 254, "a command in ExecStartPre= exited with 3"),
     ] {
         let shown = parked(&mut bed, "systemctl", &format!("t-{id}"));
+        assert!(shown.contains("Active: failed"), "{shown}");
         assert!(shown.contains(&format!("Status: \"last run of the service: {cause}")), "{shown}");
         assert!(shown.contains(&format!("--verify (code=exited, status={status}")), "{shown}");
 
