@@ -54,7 +54,10 @@ function holdStillWhilePointing(cards, table, signal) {
   const keyOf = (/** @type {HTMLElement} */ { dataset }) => `${dataset.problem} ${dataset.root}`;
 
   function release() {
-    for (const element of held) element.style.removeProperty("height");
+    for (const element of held) {
+      element.style.removeProperty("height");
+      delete element.dataset.heldAs;
+    }
     held = [];
     delete cards.dataset.floats;
   }
@@ -80,7 +83,11 @@ function holdStillWhilePointing(cards, table, signal) {
     if (held.length === 0) {
       held = [above, .../** @type {NodeListOf<HTMLElement>} */ (table.querySelectorAll("tr[data-path], td.condition > div"))];
       const heights = held.map((element) => element.getBoundingClientRect().height);
-      for (const [index, element] of held.entries()) element.style.height = `${heights[index]}px`;
+      for (const [index, element] of held.entries()) {
+        element.style.height = `${heights[index]}px`;
+        // In a narrow window, a row that was healthy has no room for a reason.
+        element.dataset.heldAs = element.dataset.condition ?? "";
+      }
       known = listed().map(keyOf);
     }
     isPointerHigh = clientY < window.innerHeight / 2;
