@@ -520,13 +520,22 @@ fn components_are_checked_as_soon_as_their_container_is_ready_or_has_exited() {
     acs.bed.client_ok(&["stop", "aragornContainer"]);
     wait_until_healthy();
 
+    // The report can precede the exit of the container's launcher.
+    let wait_for_exit = |name: &str| {
+        acs.wait_for_reason("acs/components", &format!("{name} has exited; start it, or ack"));
+        let path = format!("acs/containers/{name}");
+        acs.bed.wait("the launcher to exit", |bed| bed.row(&path)["pid"].is_null());
+    };
+
     acs.choose("system-exit-frodoContainer", "");
-    acs.wait_for_reason("acs/components", "frodoContainer has exited");
+    wait_for_exit("frodoContainer");
     acs.bed.client_ok(&["start", "frodoContainer"]);
     wait_until_healthy();
 
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
-    acs.wait_for_reason("acs/components", "acs-components acknowledge bilboContainer");
+    wait_for_exit("bilboContainer");
+    let log = acs.bed.client_ok(&["logs", "acs/components"]);
+    assert!(log.contains("acs-components acknowledge bilboContainer`; not active: bilbo"), "{log}");
     let mut acknowledge = acs.command("acs-scripts/acs-components");
     run(acknowledge.args(["acknowledge", "bilboContainer"]));
     wait_until_healthy();
