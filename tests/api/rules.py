@@ -51,6 +51,11 @@ def member_name(line: str) -> str:
     return " ".join(name[0].split()[-2:]) if name else line
 
 
+def without_modules(line: str) -> str:
+    """Returns the line with only the last part of each path."""
+    return PATH.sub(lambda path: path[0].rpartition("::")[2], line)
+
+
 def is_kept(line: str, lines: list[str]) -> bool:
     """Returns whether a released line is among today's. A function may become `const`."""
     return line in lines or f"const {line}" in lines
@@ -78,7 +83,10 @@ class Comparison:
 
     def match_unnamed_types(self, old: Item, new: Item) -> None:
         for line in (line for line in [old.header, *old.members] if UNNAMED in line):
-            for other in [line] if line in new.members else [new.header, *new.members]:
+            lines = [new.header, *new.members]
+            # A type that has been exported keeps its name, which tells lines of the same shape apart.
+            namesakes = [other for other in lines if without_modules(other) == without_modules(line)]
+            for other in [line] if line in new.members else namesakes or lines:
                 if PATH.sub("", line) == PATH.sub("", other):
                     for path, name in zip(PATH.findall(line), PATH.findall(other), strict=False):
                         if UNNAMED in path:
