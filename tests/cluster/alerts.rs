@@ -78,6 +78,6 @@ fn every_acknowledged_alert_is_analysed_under_each_fault() {
     check("the active host's cable is pulled", &|| site.pull_cable(wait_for_results));
     check("the active host freezes and resumes", &|| site.freeze(wait_for_results));
     check("etcd is lost", &|| site.lose_etcd());
-    check("the share is full", &|| site.fill_disk(site.active(), &share));
+    check("the share is full", &|| site.fill_disk(site.active(), &share, "No space left"));
     check("all hosts and the share lose power", &|| site.cut_all_power(&[&share]));
 }

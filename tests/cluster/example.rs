@@ -99,11 +99,11 @@ impl Example {
         self.bed.wait(&format!("a problem with {text:?}"), |_| self.has_problem(host, text));
     }
 
-    /// Keeps a disk full until a host has opened a problem for it.
-    pub fn fill_disk(&self, host: &str, disk: &Disk) {
+    /// Keeps a disk full until a host has a problem that contains `text`.
+    pub fn fill_disk(&self, host: &str, disk: &Disk, text: &str) {
         self.bed.wait("a problem that names the full disk", |_| {
             disk.fill();
-            self.has_problem(host, "No space left")
+            self.has_problem(host, text)
         });
         disk.make_room();
     }

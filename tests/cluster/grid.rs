@@ -60,7 +60,7 @@ fn inject_faults(site: &Example, witness: &mut Witness, share: &Disk) {
             site.crash(site.active(), &format!("site/grid/{service}"))
         });
     }
-    check("the share is full", &|| site.fill_disk(site.active(), share));
+    check("the share is full", &|| site.fill_disk(site.active(), share, "No space left"));
     check("the site is moved", &|| {
         let host = site.active();
         site.client_ok(host, &["cluster", "move", "site", others(host)[0]]);

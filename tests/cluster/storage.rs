@@ -230,8 +230,8 @@ fn inject_outages(site: &Example, witness: &mut Witness, disks: &[Disk; 2]) {
         site.bed.run(&["resume", "h2"]);
     });
     check("etcd is lost", &|| site.lose_etcd());
-    check("the standby's disk is full", &|| site.fill_disk("h2", &disks[1]));
-    check("the active host's disk is full", &|| site.fill_disk("h1", &disks[0]));
+    check("the standby's disk is full", &|| site.fill_disk("h2", &disks[1], "check-space"));
+    check("the active host's disk is full", &|| site.fill_disk("h1", &disks[0], "check-space"));
     check("all hosts lose power", &|| site.cut_all_power(&[&disks[0], &disks[1]]));
 }
 
