@@ -155,10 +155,7 @@ impl Example {
     pub fn cut_all_power(&self, disks: &[&Disk]) {
         self.cut_power(&HOSTS, disks);
         self.bed.run(&[&["boot"], &HOSTS[..]].concat());
-        for host in HOSTS {
-            self.wait_until_joined(host);
-        }
-        self.active();
+        self.wait_until_joined(self.active());
     }
 
     /// Waits until a service on one of these hosts waits for `target`, checks that nothing was
