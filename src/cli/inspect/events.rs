@@ -204,7 +204,8 @@ impl Output<'_> {
         let kept = Kept { history: Some(directory.to_owned()), run: None };
         let Tail { events, is_partial } = self.read_tail(&kept, paths)?;
         if is_partial {
-            let known: HashSet<(u64, u64)> = events.iter().map(|fact| (fact.seq, fact.at)).collect();
+            let known: HashSet<(u64, u64)> =
+                events.iter().map(|fact| (fact.seq, fact.at)).collect();
             let older = recent.iter().position(|fact| known.contains(&(fact.seq, fact.at)));
             recent.drain(..older.unwrap_or(0));
         }
@@ -241,8 +242,11 @@ impl Output<'_> {
             is_partial = !is_clock_set && (fact.at < self.filter.since || missing == 0);
             is_partial
         };
-        let events =
-            history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first)?;
+        let events = history_tail::read_back_to(
+            kept.history.as_deref(),
+            kept.run.as_deref(),
+            &mut is_first,
+        )?;
         Ok(Tail { events, is_partial })
     }
 

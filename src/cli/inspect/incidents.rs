@@ -86,12 +86,13 @@ fn list(args: &Args) -> Result<Code, Failure> {
         no_response_note: NO_RESPONSE_NOTE,
     };
     let known = || offline::last_runs(scope.state, target.has_explicit_socket());
-    let (client, queries) = match scope.select_in(client.as_ref().map_err(Failure::clone), &known)? {
-        ResolvedScope::Running(client, queries) => (client, queries),
-        ResolvedScope::Stored { paths, failure, .. } => {
-            return list_stored(args, &Query { paths, ..query }, failure);
-        }
-    };
+    let (client, queries) =
+        match scope.select_in(client.as_ref().map_err(Failure::clone), &known)? {
+            ResolvedScope::Running(client, queries) => (client, queries),
+            ResolvedScope::Stored { paths, failure, .. } => {
+                return list_stored(args, &Query { paths, ..query }, failure);
+            }
+        };
 
     let found = query_each(&queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
         let route =

@@ -53,7 +53,8 @@ pub(crate) fn visit_last_run(
     run: Option<&Path>,
     each: &mut dyn FnMut(FactLine),
 ) -> io::Result<()> {
-    let [starting, daemon_started] = [EventKind::Starting, EventKind::DaemonStarted].map(kind_finder);
+    let [starting, daemon_started] =
+        [EventKind::Starting, EventKind::DaemonStarted].map(kind_finder);
     let mut has_start = false;
     let mut is_first = |json: &[u8]| {
         let wanted = if has_start { &daemon_started } else { &starting };

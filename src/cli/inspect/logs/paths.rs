@@ -50,7 +50,9 @@ impl Scope<'_> {
         &self,
         client: Result<&'c Client, Failure>,
     ) -> Result<ResolvedScope<'c>, Failure> {
-        self.select_in(client, &|| offline::known_trees(self.state, self.target.has_explicit_socket()))
+        self.select_in(client, &|| {
+            offline::known_trees(self.state, self.target.has_explicit_socket())
+        })
     }
 
     /// Like [`Scope::select`], for a command that needs only a part of the histories. `known` reads
