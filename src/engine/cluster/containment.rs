@@ -11,6 +11,7 @@
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
+use super::place::{PlacementOptions, PlacementResult};
 use super::register::Why;
 use super::{Effect, Fencing, Name};
 use crate::interface::time::Time;
@@ -79,10 +80,20 @@ impl Cluster {
             let mut groups = self.config.groups.iter().zip(&self.local_groups);
             groups.all(|(group, local)| local.held(&group.name).is_none())
         } else {
-            fencing.has_agents()
-                && self.register.maintenance().is_none()
-                && self.alternative_node(i, &self.placement()).is_some()
+            fencing.has_agents() && self.register.maintenance().is_none() && self.has_successor(i)
         }
+    }
+
+    /// Returns whether another node could start a group after a takeover. As in any takeover, that
+    /// node need not have the data.
+    fn has_successor(&self, i: usize) -> bool {
+        let wanted = PlacementOptions {
+            except: Some(&self.config.me),
+            is_planned: true,
+            may_start_empty: true,
+            ..PlacementOptions::default()
+        };
+        matches!(self.placement().place(&self.config.groups[i], wanted), PlacementResult::On(_))
     }
 
     /// Returns why this node must be fenced, if it must.

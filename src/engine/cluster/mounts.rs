@@ -24,6 +24,11 @@ impl Register {
             clause => clause,
         }
     }
+
+    /// Returns whether `node` lacks only the data of a group, so that the group would start there.
+    pub(super) fn starts_empty(&self, group: &str, node: &Name) -> bool {
+        Published::of(self, node).starts_empty(group)
+    }
 }
 
 impl Cluster {

@@ -282,6 +282,7 @@ impl Cluster {
             except,
             patient: false,
             is_planned,
+            may_start_empty: false,
         };
         match placement.place(group, elsewhere) {
             // The target may have died or have got another release while the group was stopping.

@@ -108,6 +108,8 @@ pub(super) struct PlacementOptions<'a> {
     pub patient: bool,
     /// Pass over the nodes that lack a mount or the data, because the group can stay where it is.
     pub is_planned: bool,
+    /// Do not pass over a node that lacks only the data, because the group has failed where it is.
+    pub may_start_empty: bool,
 }
 
 /// Orders the nodes for a group: not requested, lacking, outdated, separated groups, and position.
@@ -250,7 +252,10 @@ impl<'a> Placement<'a> {
         let mut reasons = Vec::new();
 
         for (index, node) in group.nodes.iter().enumerate() {
-            if wanted.is_planned && self.register.missing_storage(&group.name, node).is_some() {
+            let lacks_storage = self.register.missing_storage(&group.name, node).is_some();
+            let is_last_resort =
+                wanted.may_start_empty && self.register.starts_empty(&group.name, node);
+            if wanted.is_planned && lacks_storage && !is_last_resort {
                 continue;
             }
 

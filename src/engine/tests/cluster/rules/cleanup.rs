@@ -62,6 +62,25 @@ fn a_failover_or_a_shutdown_waits_for_fencing() {
 }
 
 #[test]
+fn a_failed_node_is_fenced_for_a_standby_without_the_data_but_not_for_one_without_the_mount() {
+    for (checks, is_taken_over) in [
+        (&["lacks", "storage", "empty"][..], true),
+        // This is how a node of 0.10 reports missing data.
+        (&["lacks", "empty"][..], true),
+        (&["lacks", "storage"][..], false),
+    ] {
+        let mut world = world(Fencing::Required);
+        let entries = checks.iter().map(|check| (name(&format!("check/{check}/db")), name("/srv")));
+        world.node("h2").cluster.set_versions(entries.collect());
+        world.run(5000);
+
+        give_up(&mut world);
+        world.run(5000);
+        assert_eq!(world.runs_on("db") == Some("h2"), is_taken_over, "{checks:?}");
+    }
+}
+
+#[test]
 fn a_group_that_cannot_start_again_after_a_failed_move_is_not_handed_over_without_fencing() {
     let mut world = world(Fencing::Required);
     world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
