@@ -211,6 +211,26 @@ fn a_retry_from_the_files_of_the_revision_continues_the_rolling_restart() {
 }
 
 #[test]
+fn stopping_the_failed_instance_leaves_the_last_good_instance() {
+    let bed = start(POOL);
+    let survivor = fail_deploy(&bed);
+
+    bed.client_ok(&["stop", "app0"]);
+    assert_eq!(query(&bed), ("v1".to_owned(), survivor));
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(query(&bed), ("v1".to_owned(), survivor));
+    kill_the_daemon(&bed);
+    assert_eq!(bed.client(&["start", "app0"]).status.code(), Some(1));
+    assert_eq!(query(&bed), ("v1".to_owned(), survivor));
+
+    bed.write("release", "v1");
+    bed.client_ok(&["rollback"]);
+    bed.client_ok(&["start", "app0"]);
+    assert_shared(&bed, "t", "v1");
+    bed.stop();
+}
+
+#[test]
 fn a_rollback_leaves_the_surviving_instance_alone() {
     let bed = start(POOL);
     let survivor = fail_deploy(&bed);

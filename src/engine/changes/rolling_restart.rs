@@ -303,7 +303,10 @@ impl Engine {
         // where that one waited.
         let unfinished: Vec<ChildIndex> = self
             .children(node_index)
-            .filter(|&child_index| self.is_unfinished(self.child[child_index].path))
+            .filter(|&child_index| {
+                self.is_unfinished(self.child[child_index].path)
+                    || self.is_stopped_on_trial(child_index) && self.is_unproven(child_index)
+            })
             .collect();
         let awaited = again.iter().chain(&unfinished).copied().filter(comes_first);
         let awaited =
@@ -332,6 +335,16 @@ impl Engine {
         };
         self.nodes[node_index].roll = Some(Box::new(roll));
         self.wake(node_index);
+    }
+
+    /// Returns whether an operator has stopped an instance before it passed the trial of an apply.
+    /// The stop proves nothing about the release, so the rolling restart keeps waiting for it.
+    fn is_stopped_on_trial(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        self.is_held(child_index)
+            && self.are_in_one_pool(child_index, child_index)
+            && self.is_on_apply_trial(child.path)
+            && child.state != (ChildStatus::Up { ready: true })
     }
 
     /// Returns whether `child_index` has failed, or waits for something that is not on its way up.
@@ -381,15 +394,20 @@ impl Engine {
 
         roll.guarded = None;
         let is_awaited = |child_index: &ChildIndex| {
+            if !self.is_child_of(*child_index, node_index) {
+                return false;
+            }
             let child = &self.child[*child_index];
-            let is_wanted = self.is_child_of(*child_index, node_index)
-                && child.desired == DesiredState::Up
-                && !self.is_held(*child_index);
-            is_wanted
-                && !matches!(
-                    child.state,
-                    ChildStatus::Up { ready: true } | ChildStatus::Done | ChildStatus::Down
-                )
+            let is_wanted = child.desired == DesiredState::Up && !self.is_held(*child_index);
+            let is_settled = matches!(
+                child.state,
+                ChildStatus::Up { ready: true } | ChildStatus::Done | ChildStatus::Down
+            );
+            // A request to start it ends the operator's stop before the instance starts.
+            let is_not_back = matches!(child.state, ChildStatus::Down | ChildStatus::Parked)
+                && roll.halted_at.contains(child_index)
+                && self.are_in_one_pool(*child_index, *child_index);
+            is_wanted && !is_settled || is_not_back || self.is_stopped_on_trial(*child_index)
         };
 
         let has_failed = |child_index: &ChildIndex| {

@@ -103,7 +103,7 @@ impl Dispatcher {
         let is_retried = |worker: &WorkerRef| {
             !skips_trials
                 && purpose != Purpose::Set
-                && (self.has_failed_trial(&worker.path)
+                && (self.awaits_another_attempt(&worker.path)
                     || corrected.contains(&*worker.path)
                     || is_failed_step(worker))
         };
@@ -450,8 +450,12 @@ impl Dispatcher {
         parked.into_iter().filter(is_changed).map(|worker| worker.path.as_str()).collect()
     }
 
-    fn has_failed_trial(&self, path: &str) -> bool {
-        self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
+    /// Returns whether a service has failed the trial of an apply, and no operator keeps it down.
+    /// A new key would not start a stopped service, and would erase its failure.
+    fn awaits_another_attempt(&self, path: &str) -> bool {
+        self.engine
+            .find(path)
+            .is_some_and(|id| self.engine.has_failed_trial(id) && self.engine.is_unfinished(id))
     }
 
     /// Returns whether a service must restart because it is still waiting for a readiness condition

@@ -694,6 +694,30 @@ fn a_halted_rolling_restart_waits_for_the_files_of_a_retry() {
 }
 
 #[test]
+fn stopping_the_failed_instance_leaves_a_rolling_restart_halted() {
+    let plans = [7, 8].map(|key| WEB.replace("pool=1", &format!("pool=1 key={key}")));
+    let halted = "boot => open t, start a
+         a ready => start b
+         b ready => start z, ready t, reply ok
+         apply of new => ask a 5000
+         a exit 0 => start a
+         a failed => parked a, reply ok
+         a: stop => reply ok
+         at 60000 =>
+         apply of new => reply ok";
+
+    // It continues when the instance comes up, and another release is not held up.
+    for sequel in [
+        "a: start => start a
+         a ready => reply ok, ask b 5000",
+        "apply of other => ask b 5000",
+    ] {
+        let script = format!("{halted}\n{sequel}");
+        check_apply(WEB, &[("new", &plans[0]), ("other", &plans[1])], &script);
+    }
+}
+
+#[test]
 fn a_one_for_all_pool_restarts_all_instances_together() {
     check_apply(
         &WEB.replace("supervisor t", "supervisor t strategy=one_for_all"),
