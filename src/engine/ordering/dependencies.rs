@@ -125,9 +125,10 @@ impl Engine {
     }
 
     fn may_stop(&self, child_index: ChildIndex) -> bool {
-        self.nearest_live(child_index, Edges::stop_earlier)
-            .iter()
-            .all(|&dependent| !self.child[dependent].mark)
+        let is_stopping = |&it: &ChildIndex| self.child[it].mark && self.child[it].state.is_live();
+        // A direct dependent usually decides it, without a search through those that are down.
+        !self.edges(child_index, |edges| &edges.dependents).iter().any(is_stopping)
+            && !self.nearest_live(child_index, Edges::stop_earlier).iter().any(is_stopping)
     }
 
     /// Returns the nearest live children along the edges that `which` selects, in reverse list
@@ -197,7 +198,7 @@ impl Engine {
         node.marked > 0
             && self.child[child_index].history.trial != Trial::AlreadyRun
             && !self.restarts_beside_dependents(node_index, child_index)
-            && self.dependents(child_index).iter().any(|&dependent| {
+            && self.each_dependent(child_index).any(|dependent| {
                 self.child[dependent].mark && self.child[dependent].state.is_live()
             })
     }
@@ -225,18 +226,24 @@ impl Engine {
     /// Returns the transitive dependents of `child_index`, excluding `child_index`, in no
     /// particular order.
     pub(crate) fn dependents(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
-        let mut found = Vec::new();
+        self.each_dependent(child_index).collect()
+    }
+
+    /// Finds the [dependents](Engine::dependents) one by one, so that a search can end early.
+    fn each_dependent(&self, child_index: ChildIndex) -> impl Iterator<Item = ChildIndex> + '_ {
+        let direct = |of: ChildIndex| self.edges(of, |edges| &edges.dependents).iter();
         let mut seen = HashSet::from([child_index]);
-        let mut open = vec![child_index];
-        while let Some(other) = open.pop() {
-            for &dependent in self.edges(other, |edges| &edges.dependents) {
-                if seen.insert(dependent) {
-                    found.push(dependent);
+        let mut open = Vec::new();
+        let mut next = direct(child_index);
+        std::iter::from_fn(move || {
+            loop {
+                if let Some(&dependent) = next.find(|&&it| seen.insert(it)) {
                     open.push(dependent);
+                    return Some(dependent);
                 }
+                next = direct(open.pop()?);
             }
-        }
-        found
+        })
     }
 
     /// Returns the restart group of `child_index`, including `child_index`, in list order.

@@ -258,22 +258,26 @@ impl Engine {
         child_index: ChildIndex,
         started: Option<ChildIndex>,
     ) -> bool {
-        self.awaited_children(child_index, started).into_iter().any(|at| {
-            let child = &self.child[at];
-            matches!(child.state, ChildStatus::Down | ChildStatus::Parked)
-                || self.awaits_provider(at)
-                    && (self.is_given_up(at) || child.at + EXTERNAL_OUTAGE <= self.now)
-        })
+        let awaited = self.awaited_children(child_index, &mut started.into_iter().collect());
+        awaited.into_iter().any(|at| self.is_stuck(at))
     }
 
-    /// Returns a child and the children that it waits for, directly or not, apart from `started`.
+    /// Returns whether a child is down for a reason of its own, which will not pass by itself.
+    fn is_stuck(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        matches!(child.state, ChildStatus::Down | ChildStatus::Parked)
+            || self.awaits_provider(child_index)
+                && (self.is_given_up(child_index) || child.at + EXTERNAL_OUTAGE <= self.now)
+    }
+
+    /// Returns a child and the children that it waits for, directly or not, and adds them to `seen`.
+    /// The search does not enter the children that are already there.
     fn awaited_children(
         &self,
         child_index: ChildIndex,
-        started: Option<ChildIndex>,
+        seen: &mut HashSet<ChildIndex>,
     ) -> Vec<ChildIndex> {
         let mut found = Vec::new();
-        let mut seen: HashSet<ChildIndex> = started.into_iter().collect();
         let mut open = vec![child_index];
         while let Some(at) = open.pop() {
             if !seen.insert(at) {
@@ -311,17 +315,25 @@ impl Engine {
             return false;
         }
 
+        let mut coming = HashSet::new();
         for path in std::mem::take(&mut self.followers.lost) {
             let Some(dependency) = self.paths[path].child else { continue };
-            if !self.node_of(dependency).is_ending() && self.advance_followers_of(dependency) {
+            if !self.node_of(dependency).is_ending()
+                && self.advance_followers_of(dependency, &mut coming)
+            {
                 self.followers.lost.insert(path);
             }
         }
         !self.runnable.is_empty()
     }
 
-    /// Returns whether the dependency has to be examined again.
-    fn advance_followers_of(&mut self, dependency: ChildIndex) -> bool {
+    /// Returns whether the dependency has to be examined again. `coming` has the children that were
+    /// found to come up by themselves, because many dependencies can wait for the same ones.
+    fn advance_followers_of(
+        &mut self,
+        dependency: ChildIndex,
+        coming: &mut HashSet<ChildIndex>,
+    ) -> bool {
         let node = self.node_of(dependency);
         // A new plan may be about to change who follows whom.
         if node.swap.is_some() || node.suspended {
@@ -339,12 +351,15 @@ impl Engine {
                     self.restart_follower(follower, dependency);
                 }
             }
-        } else if self.stays_down_without(dependency, None) {
-            self.stop_followers(dependency);
         } else {
-            self.await_external_outage(dependency);
-            return true;
+            let awaited = self.awaited_children(dependency, coming);
+            if !awaited.iter().any(|&it| self.is_stuck(it)) {
+                self.await_external_outages(&awaited);
+                return true;
+            }
+            self.stop_followers(dependency);
         }
+        coming.clear();
 
         self.followers_of(dependency).iter().any(|&it| self.is_left_behind(it) && self.sits_out(it))
     }
@@ -355,9 +370,10 @@ impl Engine {
             && !self.child[follower].mark
     }
 
-    fn await_external_outage(&mut self, dependency: ChildIndex) {
-        let awaited = self.awaited_children(dependency, None).into_iter();
+    fn await_external_outages(&mut self, awaited: &[ChildIndex]) {
         let ends = awaited
+            .iter()
+            .copied()
             .filter(|&it| self.awaits_provider(it))
             .map(|it| self.child[it].at + EXTERNAL_OUTAGE);
         self.followers.deadline = ends.chain(self.followers.deadline).min();
