@@ -3,9 +3,8 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use super::stored_output;
+use super::stored_output::{self, History};
 use crate::record::Line;
-use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::log_search::filter::Filter;
 use crate::record::log_search::search::{FoundLine, Search};
@@ -47,7 +46,7 @@ impl Sources<'_> {
     pub(crate) fn search<'f>(
         mut self,
         filter: &'f Filter,
-        read_histories: impl FnOnce() -> Vec<Vec<FactLine>>,
+        read_histories: impl FnOnce() -> Vec<History>,
     ) -> Search<'f> {
         if !self.may_have_former_services(filter) {
             return self.open(filter, read_histories);
@@ -63,10 +62,11 @@ impl Sources<'_> {
     fn open<'f>(
         mut self,
         filter: &'f Filter,
-        histories: impl FnOnce() -> Vec<Vec<FactLine>>,
+        histories: impl FnOnce() -> Vec<History>,
     ) -> Search<'f> {
         self.memory.stable_sort_by_key(|line| line.at);
-        Search::new(filter, &self.stores, self.memory, histories)
+        let events = || histories().into_iter().map(|history| history.events).collect();
+        Search::new(filter, &self.stores, self.memory, events)
     }
 
     /// Returns whether the search covers services that an apply has removed or renamed. The last
@@ -84,7 +84,7 @@ impl Sources<'_> {
     }
 
     /// Adds the output of the selected services that only `history` knows.
-    fn add_former_services(&mut self, history: &[FactLine]) {
+    fn add_former_services(&mut self, history: &History) {
         // The file of a neighbour is not searched, so it stays with the service that had it before.
         let neighbours = self.neighbours.iter().map(|store| Store { file: None, ..store.clone() });
         let current: Vec<Store> = self.stores.iter().cloned().chain(neighbours).collect();
@@ -96,7 +96,7 @@ impl Sources<'_> {
         for line in &self.memory {
             forgotten.remove(line.path.as_str());
         }
-        let events = history.iter().filter(|event| forgotten.contains(event.path.as_str()));
+        let events = history.events.iter().filter(|event| forgotten.contains(event.path.as_str()));
         self.memory.extend(stored_output::recorded_lines(events));
         self.stores.extend(former);
     }

@@ -9,12 +9,36 @@ use std::path::{Path, PathBuf};
 use super::offline::LastKnown;
 use super::places::Host;
 use crate::plan::ChildPath;
+use crate::record::destinations::console::LOG;
+use crate::record::destinations::detached_log::service_log;
 use crate::record::events::fact::FactLine;
+use crate::record::events::history;
 use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
 use crate::record::output::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 use crate::util::sort::{CollectMap, StableSort};
+
+/// The events that a daemon has recorded.
+pub(crate) struct History {
+    /// The directory of the history, which also has the log files of `run -d`.
+    pub directory: Option<PathBuf>,
+    pub events: Vec<FactLine>,
+}
+
+impl History {
+    /// Reads the history in `directory`. It has no events if the caller may not read it.
+    pub(crate) fn read(directory: PathBuf) -> History {
+        let events = history::read(&directory).unwrap_or_default();
+        History { directory: Some(directory), events }
+    }
+
+    /// Returns the log of `run -d`, if the service `path` has a file of its own beside it.
+    fn detached_log_of(&self, path: &str) -> Option<PathBuf> {
+        let log = self.directory.as_ref()?.join(LOG);
+        if service_log(&log, path)?.exists() { Some(log) } else { None }
+    }
+}
 
 /// Returns where the output at and below `paths` is stored, and the lines in the history, oldest
 /// first. No paths means everything.
@@ -43,14 +67,14 @@ pub(crate) fn find(
     let stores = selected.map(|fact| {
         let history =
             histories.get(ChildPath::new(&fact.path).tree()).and_then(|it| it.history.as_ref());
-        // The file is from an earlier run if the last one was in the foreground.
-        let is_current = |log: &PathBuf| {
-            log.metadata()
+        // The files are from an earlier run if the last one was in the foreground.
+        let is_current = |file: &Path| {
+            file.metadata()
                 .is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
         };
-        let detached_log = history
-            .map(|dir| dir.join(crate::record::destinations::console::LOG))
-            .filter(is_current);
+        let detached_log = history.map(|dir| dir.join(LOG)).filter(|log| {
+            is_current(log) || service_log(log, &fact.path).is_some_and(|own| is_current(&own))
+        });
         let file = log_of(fact).map(|(name, stamp)| StoredFile {
             name: name.into(),
             stamp: stamp.to_owned(),
@@ -85,13 +109,11 @@ pub(super) fn recorded_lines<'f>(crashes: impl Iterator<Item = &'f FactLine>) ->
 
 /// Returns where the output is stored of the services that a daemon's `history` names, and that are
 /// not among its `current` ones.
-pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec<Store> {
+pub(crate) fn of_former_services(history: &History, current: &[Store]) -> Vec<Store> {
     let paths: HashSet<&str> = current.iter().map(|store| store.path.as_str()).collect();
     let trees: HashSet<&str> = paths.iter().map(|path| ChildPath::new(path).tree()).collect();
-    let is_former =
-        |path: &str| !paths.contains(path) && trees.contains(ChildPath::new(path).tree());
-    let starts =
-        history.iter().filter(|fact| fact.started_pid().is_some() && is_former(&fact.path));
+    let starts = history.events.iter().filter(|fact| fact.started_pid().is_some());
+    let starts = starts.filter(|fact| !paths.contains(fact.path.as_str()));
     let last_starts = starts.map(|fact| (&fact.path, fact)).collect_map();
 
     let journal_uid = current.iter().find_map(|store| store.journal_uid);
@@ -106,6 +128,11 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
     };
     let mut stores = Vec::new();
     for start in last_starts.into_values() {
+        // The service's own file counts even if no remaining service stores any output.
+        let own_log = history.detached_log_of(&start.path);
+        if own_log.is_none() && !trees.contains(ChildPath::new(&start.path).tree()) {
+            continue;
+        }
         match log_of(start) {
             // A file that another service has taken over is searched already.
             Some((name, _)) if !files.insert(Path::new(name)) => {}
@@ -120,7 +147,7 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
             }
             None => stores.push(Store {
                 journal_uid,
-                detached_log: detached_log.clone(),
+                detached_log: own_log.or_else(|| detached_log.clone()),
                 ..store_of(start)
             }),
         }

@@ -24,9 +24,9 @@ use super::relay::runs_path;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::log_search::{self, LastLines, Sources};
 use crate::control::message::{ApiError, Dropped};
+use crate::control::stored_output::History;
 use crate::control::{comes_after, target};
 use crate::record::Line;
-use crate::record::events::history;
 use crate::record::format::is_within;
 use crate::record::log_search::filter::{Filter, Options};
 use crate::record::log_search::search::StreamKey;
@@ -167,18 +167,22 @@ impl Reported {
         let (mut stores, neighbours): (Vec<Store>, Vec<Store>) =
             stores.into_iter().partition(|store| log_search::contains(paths, &store.path));
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
-        let (files, lines, mut events) = stored.map(|stored| stored.output()).unwrap_or_default();
+        let (files, lines, events) = stored.map(|stored| stored.output()).unwrap_or_default();
         stores.extend(files);
         memory.extend(lines);
 
-        let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
+        let mut known: Vec<History> =
+            events.into_iter().map(|events| History { directory: None, events }).collect();
+        let read = |directory: &String| History::read(directory.into());
         let mut unread = &histories[..];
         if !removed.is_empty() {
-            events.extend(histories.iter().map(read));
+            known.extend(histories.iter().map(read));
             unread = &[];
         }
-        let is_recorded =
-            |path: &str| events.iter().flatten().any(|event| is_within(&event.path, path));
+        let is_recorded = |path: &str| {
+            let mut events = known.iter().flat_map(|history| &history.events);
+            events.any(|event| is_within(&event.path, path))
+        };
         let unknown: Vec<&String> = removed.iter().filter(|path| !is_recorded(path)).collect();
         let describe = |path: &str| {
             format!("cannot find {path}: it is neither in its tree nor in a readable history")
@@ -195,8 +199,8 @@ impl Reported {
         let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
 
         let read_histories = || {
-            events.extend(unread.iter().map(read));
-            events
+            known.extend(unread.iter().map(read));
+            known
         };
         let search = Sources { paths, stores, neighbours, memory }.search(filter, read_histories);
         let LastLines { lines, omitted, warnings: gaps, from } =

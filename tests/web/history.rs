@@ -52,3 +52,31 @@ fn a_tree_that_gave_up_is_explained_alone_and_beside_a_running_tree() {
     }
     other.stop();
 }
+
+#[test]
+fn a_removed_service_is_found_in_its_own_file_wherever_the_others_write() {
+    for output in ["'auto'", "'null'", "{ file = '${dir}/kept.log' }"] {
+        let mut bed = Bed::new();
+        bed.settings("journal = 'off'");
+        let kept =
+            format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\noutput = {output}\n");
+        let removed = "[[child]]\nid = 'b'\nready.log = 'finished'\n\
+                       command = ['sh', '-c', 'echo payment failed; echo finished; exec sleep 1000']";
+        bed.write("tree.toml", &format!("{kept}{removed}"));
+        bed.client_ok(&["run", "-d", "tree.toml", "--state", "state"]);
+        bed.write("tree.toml", &kept);
+        bed.client_ok(&["apply", "tree.toml"]);
+
+        for scope in [&[][..], &["t"], &["t/b", "--state", "state"]] {
+            let found = bed.client_ok(&[&["logs", "--grep", "payment"], scope].concat());
+            assert_eq!(found.matches("payment failed").count(), 1, "{output} {scope:?}: {found}");
+        }
+        let console = Console::start(&bed, &[]);
+        for query in ["grep=payment", "path=t&grep=payment", "path=t/b"] {
+            let request = format!("GET /logs?{query}");
+            let found = console.request(&request, &[&console.auth_header()], "").body;
+            assert_eq!(found.matches("payment failed").count(), 1, "{output} {query}: {found}");
+        }
+        bed.client_ok(&["shutdown"]);
+    }
+}

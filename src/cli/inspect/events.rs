@@ -313,7 +313,8 @@ pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<
         .unwrap_or_default()
 }
 
-fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
+/// Returns the directory of a daemon's history, if it keeps one.
+pub(in crate::cli) fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
     let settings = client.call(endpoint, routes::settings()).unwrap_or_default();
     let history =
         settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());

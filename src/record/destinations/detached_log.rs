@@ -26,7 +26,7 @@ const MAX_NAME: usize = 253;
 /// Returns the file of the service `path` beside `log`, such as `shop+web.log`. No ID contains a
 /// `+`, so different paths have different files. The instances of a template share one. Returns
 /// `None` if the name would be too long.
-pub(in crate::record) fn service_log(log: &Path, path: &str) -> Option<PathBuf> {
+pub(crate) fn service_log(log: &Path, path: &str) -> Option<PathBuf> {
     let name = format!("{}.log", ChildPath::new(path).planned().replace('/', "+"));
 
     (name.contains('+') && name.len() <= MAX_NAME).then(|| log.with_file_name(name))

@@ -2,7 +2,7 @@
 
 pub mod console;
 mod console_loss;
-pub(super) mod detached_log;
+pub(crate) mod detached_log;
 pub(super) mod diagnostics;
 mod init_log;
 pub(super) mod journal;

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::events::read_history;
+use super::events::history_directory;
 use super::successor::{Followed, connection_closed};
 use crate::control::client::routes::Route;
 use crate::control::client::{Client, encode, routes};
@@ -22,7 +22,7 @@ use crate::control::comes_after;
 use crate::control::log_search::{self, LastLines, Sources};
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
-use crate::control::stored_output;
+use crate::control::stored_output::{self, History};
 use crate::control::target::{Target, invalid_response, query_each};
 use crate::record::Line;
 use crate::record::log_search::filter;
@@ -173,7 +173,9 @@ fn from_daemons(
         }
 
         let read_histories = || {
-            queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect::<Vec<_>>()
+            let directories =
+                queries.iter().filter_map(|(endpoint, _)| history_directory(client, endpoint));
+            directories.map(History::read).collect::<Vec<_>>()
         };
         let sources = Sources { paths: &paths, stores, neighbours: Vec::new(), memory };
         let search = sources.search(filter, read_histories).with_cursors(others.cursors);
