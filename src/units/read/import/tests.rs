@@ -41,6 +41,12 @@ fn check_command(lines: &str, expected: &[&str]) {
 }
 
 #[test]
+fn a_stop_command_that_may_fail_does_not_fail_the_stop() {
+    check_service("ExecStop=/bin/b", &[r#"stop.command = ["/bin/b"]"#]);
+    check_service("ExecStop=-/bin/b", &[r#"stop.command = ["/bin/sh", "-c", "{ /bin/b || :; }"]"#]);
+}
+
+#[test]
 fn numbers_are_rewritten_for_toml_or_left_out() {
     let lines = "Nice=-05\nOOMScoreAdjust=+100\nTasksMax=008";
     check_service(lines, &["nice = -5", "oom_score_adjust = 100", "tasks_max = 8"]);

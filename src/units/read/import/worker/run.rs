@@ -385,7 +385,9 @@ impl<'s> ServiceImporter<'s> {
                     self.set("stop.command", list(command));
                     self.set("stop.wait", string(&show(wait)));
                 }
-                None => self.set("stop.command", list(&stop.argv)),
+                // A generated unit has the `-` prefix whatever its tree says.
+                None if self.generated => self.set("stop.command", list(&stop.argv)),
+                None => self.set("stop.command", list(&stop.with_failure_ignored().argv)),
             }
             if service.kind == "oneshot" && !self.generated {
                 for line in self.unit().loaded.many("Service", "ExecStop") {
