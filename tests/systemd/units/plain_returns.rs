@@ -63,6 +63,20 @@ fn a_running_follower_returns_when_all_its_dependencies_are_active() {
 }
 
 #[test]
+fn a_follower_returns_with_a_dependency_that_is_listed_after_it() {
+    let services = [
+        follower("viewer", "'bridge', 'broker'", ""),
+        follower("bridge", "'broker'", ""),
+        service("broker", ""),
+    ];
+    let bed = &mut started("", &services.concat());
+    check(bed, "true", "bridge broker viewer");
+
+    check(bed, "systemctl stop t-broker", "");
+    check(bed, "systemctl start t-broker", "bridge broker viewer");
+}
+
+#[test]
 fn a_stopped_follower_stays_down() {
     let bed = &mut started("", &bridge(""));
 

@@ -9,7 +9,7 @@
 //! The markers are in the runtime directory of one more unit, so that they disappear when the
 //! target stops.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use woodward_engine::spec::Restart;
 
@@ -35,29 +35,34 @@ pub(super) fn add_units(
         .collect();
 
     let mut names: HashMap<NodeIndex, String> = HashMap::new();
+    for (at, node) in layout.nodes.iter().enumerate() {
+        let can_return = stays_active[at] && !node.has_restart_type(Restart::Temporary);
+        if can_return && !leaders(layout, at).is_empty() {
+            names.insert(at, format!("{}.return.service", node.stem));
+        }
+    }
+
     let mut pulled_in: Vec<Vec<String>> = vec![Vec::new(); layout.nodes.len()];
     for (at, node) in layout.nodes.iter().enumerate() {
+        let Some(name) = names.get(&at) else { continue };
         let leaders = leaders(layout, at);
-        if leaders.is_empty() || !stays_active[at] || node.has_restart_type(Restart::Temporary) {
-            continue;
-        }
+        let earlier = earlier_leaders(layout, at, &leaders);
 
         let mut awaited: Vec<NodeIndex> =
             steps(layout, at).flat_map(|step| followers::followed(layout, step)).collect();
         awaited.retain(|&other| is_service(layout, other) && stays_active[other]);
 
-        let mut unit = Unit::new(format!("{}.return.service", node.stem), node.path.clone());
-        add_relations(layout, at, &leaders, target, &mut unit);
+        let mut unit = Unit::new(name.clone(), node.path.clone());
+        add_relations(layout, at, &leaders, &earlier, target, &mut unit);
         // An earlier service that returns too must have its start job first, or there is no order.
-        let earlier: Vec<&str> =
-            leaders.iter().filter_map(|other| names.get(other)).map(String::as_str).collect();
-        set(&mut unit, Section::Unit, "After", earlier.join(" "));
+        let earlier_returns: Vec<&str> =
+            earlier.iter().filter_map(|other| names.get(other)).map(String::as_str).collect();
+        set(&mut unit, Section::Unit, "After", earlier_returns.join(" "));
         add_commands(layout, at, &awaited, options, &mut unit);
 
         for other in leaders.into_iter().chain([at]) {
             pulled_in[other].push(unit.name.clone());
         }
-        names.insert(at, unit.name.clone());
         units.push(unit);
     }
 
@@ -80,12 +85,22 @@ fn is_active_while_up(node: &Node<'_>, unit: &Unit) -> bool {
     !node.lazy && (!worker.oneshot || remains)
 }
 
+/// Returns the `leaders` that start before the service at `at`. Under `one_for_all`, the others are
+/// leaders too. With `order = "dependencies"`, the position in the file does not decide the order.
+fn earlier_leaders(layout: &Layout<'_>, at: NodeIndex, leaders: &[NodeIndex]) -> Vec<NodeIndex> {
+    let predecessors: HashSet<NodeIndex> =
+        steps(layout, at).flat_map(|step| layout.predecessors(step)).collect();
+
+    leaders.iter().copied().filter(|other| predecessors.contains(other)).collect()
+}
+
 /// Makes the return unit of the service at `at` stop with the same units as that service, but
 /// before it.
 fn add_relations(
     layout: &Layout<'_>,
     at: NodeIndex,
     leaders: &[NodeIndex],
+    earlier: &[NodeIndex],
     target: &str,
     unit: &mut Unit,
 ) {
@@ -93,9 +108,7 @@ fn add_relations(
     set(unit, Section::Unit, "Description", escape::text(&description));
     pull_in(unit, &format!("{}.service", markers_name(&layout.nodes[0].stem)));
 
-    // Under `one_for_all`, the later siblings are leaders too, but they start after the service.
-    let earlier = leaders.iter().copied().filter(|&other| other < at);
-    set(unit, Section::Unit, "After", layout.unit_names(earlier.chain([at])));
+    set(unit, Section::Unit, "After", layout.unit_names(earlier.iter().copied().chain([at])));
 
     let group = layout.unit_names(leaders.iter().copied());
     set(unit, Section::Unit, "PartOf", format!("{target} {group}"));
