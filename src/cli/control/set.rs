@@ -75,11 +75,6 @@ fn print_scope(args: &Args, path: &str, is_in_group: bool) {
             print_stderr(format_args!(
                 "warning: this change applies to this node only; the other nodes of the failover group keep their own limits for {path}"
             ));
-            if overrides {
-                print_stderr(format_args!(
-                    "hint: to keep the limit after a failover, {ON_ALL_NODES}"
-                ));
-            }
         }
     } else if overrides && !args.dry_run && !args.json {
         if is_in_group {

@@ -7,7 +7,7 @@ use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 
-/// The restarts of all children. A child's count begins anew with its first start after a start of
+/// The restarts of all children. A child's count is reset at its first start after a start of
 /// the root. A child that the restart of the root has left alone keeps its count.
 #[derive(Default)]
 pub(super) struct Restarts(HashMap<String, TreeRestarts>);
