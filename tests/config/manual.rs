@@ -123,22 +123,17 @@ fn no_crash_loop_stops_an_example_tree() {
 }
 
 #[test]
-fn a_crash_in_the_readmes_tree_leaves_an_added_service_alone() {
+fn a_crash_in_the_readmes_tree_restarts_only_the_later_service() {
     let bed = Bed::new();
     let (_, tree) = example_trees().into_iter().find(|(page, _)| *page == "README.md").unwrap();
-    bed.write(
-        "example.toml",
-        &format!("{tree}\n[[child]]\nid = 'added'\ncommand = 'sleep infinity'\n"),
-    );
-    let [once, thrice] = ["site/web", "site/web*3"]
-        .map(|fault| bed.client_ok(&["simulate", "example.toml", "--json", "--fault", fault]));
+    bed.write("example.toml", &tree);
+    let mentions = |fault: &str, service: &str| {
+        let events = bed.client_ok(&["simulate", "example.toml", "--json", "--fault", fault]);
+        events.matches(service).count()
+    };
 
-    assert!(thrice.matches("site/feed").count() > once.matches("site/feed").count(), "{thrice}");
-    assert_eq!(
-        thrice.matches("site/added").count(),
-        once.matches("site/added").count(),
-        "{thrice}"
-    );
+    assert!(mentions("site/web*3", "site/feed") > mentions("site/web", "site/feed"));
+    assert_eq!(mentions("site/feed*3", "site/web"), mentions("site/feed", "site/web"));
 }
 
 #[test]
