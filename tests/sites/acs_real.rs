@@ -30,9 +30,20 @@ defaults.health = { every = "3s", retry_every = "1s" }
 /// The same for the check of the components, which earlier trees do not have.
 const FREQUENT_CHECK: &str =
     "[[child]]\nid = 'components'\nenvironment.ACS_CHECK_INTERVAL = '3'\nhealth.every = '1s'";
-/// With this layer, only a change of a container can trigger the check of the components.
-const RARE_CHECK: &str = "[[child]]\nid = 'components'\nenvironment.ACS_CHECK_INTERVAL = '3000'\n\
-                          health.timeout = '1h'";
+/// With this layer, only a change of a container can trigger the check of the components. A call
+/// that timed out would therefore not be repeated. The containers' own checks are rare too, because
+/// they would restart a container that is slow to exit after its logout.
+const RARE_CHECK: &str = r#"
+[environment]
+ACS_STARTUP_TIMEOUT_MULTIPLIER = "20"
+[[child]]
+id = "components"
+environment.ACS_CHECK_INTERVAL = "3000"
+health.timeout = "1h"
+[[child]]
+id = "containers"
+defaults.health = { every = "2h", retry_every = "1h" }
+"#;
 const KEEP_RUNNING: &str = "[vars]\nrestart_with = []";
 
 fn run(command: &mut Command) -> String {
@@ -520,11 +531,12 @@ fn components_are_checked_as_soon_as_their_container_is_ready_or_has_exited() {
     acs.bed.client_ok(&["stop", "aragornContainer"]);
     wait_until_healthy();
 
-    // The report can precede the exit of the container's launcher.
+    // The report can precede the exit of the container's launcher. The container then has no PID,
+    // but is still up until its `after_stop` hook has run, and a start would do nothing.
     let wait_for_exit = |name: &str| {
         acs.wait_for_reason("acs/components", &format!("{name} has exited; start it, or ack"));
         let path = format!("acs/containers/{name}");
-        acs.bed.wait("the launcher to exit", |bed| bed.row(&path)["pid"].is_null());
+        acs.bed.wait("the container to be down", |bed| bed.state(&path) == "stopped");
     };
 
     acs.choose("system-exit-frodoContainer", "");
@@ -534,8 +546,10 @@ fn components_are_checked_as_soon_as_their_container_is_ready_or_has_exited() {
 
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
     wait_for_exit("bilboContainer");
-    let log = acs.bed.client_ok(&["logs", "acs/components"]);
-    assert!(log.contains("acs-components acknowledge bilboContainer`; not active: bilbo"), "{log}");
+    acs.bed.wait("the whole advice in the log", |bed| {
+        let log = bed.client_ok(&["logs", "acs/components"]);
+        log.contains("acs-components acknowledge bilboContainer`; not active: bilbo")
+    });
     let mut acknowledge = acs.command("acs-scripts/acs-components");
     run(acknowledge.args(["acknowledge", "bilboContainer"]));
     wait_until_healthy();
