@@ -167,8 +167,9 @@ class Container:
         return Container(child_id, *json.loads(record_file(child_id).read_text()))
 
     def forget_last_run(self) -> None:
+        """The monitors stay until they are replaced. Without them, `acs-components` would check a starting container."""
         self.directory.mkdir(parents=True, exist_ok=True)
-        remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
+        remove(self.missed, self.asked, self.adopted, self.ready, self.stopping, self.cleaned_up)
         remove(self.shared, self.clients, self.exited, releases_file(self.name))
 
     def save(self) -> None:
