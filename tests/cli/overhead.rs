@@ -1,6 +1,7 @@
 //! What a command spends on loading, files and connections, and what must hold despite the savings.
 
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::Command;
@@ -51,6 +52,43 @@ fn a_command_reads_the_settings_once_and_ignores_the_lock_of_a_running_tree() {
         assert_eq!(count(lock, AddWatchFlags::IN_OPEN), 0, "{name}");
     }
     bed.stop();
+}
+
+#[test]
+fn the_last_events_are_read_from_the_end_of_the_history() {
+    const HOLE: u64 = 64 << 20;
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["restart", "web"]);
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+    std::fs::remove_dir_all(bed.path().join("state/site/run")).expect("the run state exists");
+
+    // Linux adds the reads of a child to those of the shell that has waited for it.
+    let last_events = || {
+        let script = r#""$0" events -n 3 --json --state state 2>/dev/null; cat /proc/$$/io >&2"#;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).arg(program()).current_dir(bed.path());
+        shell.envs(bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let output = shell.output().expect("the shell can be started");
+
+        let counters = String::from_utf8_lossy(&output.stderr);
+        let read = counters.lines().find_map(|line| line.strip_prefix("rchar: ")).expect("a count");
+        (String::from_utf8_lossy(&output.stdout).into_owned(), read.parse().expect("a number"))
+    };
+    let (expected, _): (String, u64) = last_events();
+    assert_eq!(expected.lines().count(), 3, "{expected}");
+
+    // The hole makes the last run long, without taking any space on the disk.
+    let history = "state/site/history/history.jsonl";
+    let text = bed.read(history);
+    let (first, rest) = text.split_once('\n').expect("several events");
+    let file = std::fs::File::create(bed.path().join(history)).expect("a file");
+    file.write_all_at(format!("{first}\n").as_bytes(), 0).expect("the start is written");
+    file.write_all_at(format!("\n{rest}").as_bytes(), HOLE).expect("the end is written");
+
+    let (events, bytes_read) = last_events();
+    assert_eq!(events, expected);
+    assert!(bytes_read < HOLE / 8, "{bytes_read} bytes were read");
 }
 
 /// Serves `socket` like a daemon with this PID, and returns its requests, each with the number of
