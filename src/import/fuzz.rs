@@ -34,7 +34,9 @@ pub(crate) fn ini(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     let mut sections = Vec::new();
     let mut errors = Vec::new();
-    ini::read("s.conf", 0, &text, &mut sections, &mut errors);
+    if ini::read("s.conf", 0, &text, &mut sections, &mut errors).is_err() {
+        return;
+    }
     for (key, entry) in sections.iter().flat_map(|section| &section.keys) {
         assert_eq!((key.trim(), entry.value.trim_end()), (&**key, &*entry.value));
     }

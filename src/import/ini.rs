@@ -4,7 +4,7 @@
 //! * A line that is indented further continues the previous value.
 //! * Keys are case-insensitive, and the last value of a key wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::util::input::limits::{CHILDREN, ERRORS};
 use crate::util::sort::CollectMap;
@@ -35,84 +35,121 @@ pub struct IniValue {
     pub file: usize,
 }
 
-/// Parses a file, adding its contents to `sections` and its syntax errors to `errors`.
+/// Parses a file, adding its contents to `sections` and its syntax errors to `errors`. Fails without
+/// adding anything if there would be too many sections.
 pub fn read(
     name: &str,
     file: usize,
     text: &str,
     sections: &mut Vec<Section>,
     errors: &mut Vec<String>,
-) {
+) -> Result<(), String> {
+    check_count(name, text, sections)?;
+
     let mut section = None;
     let mut key = None::<String>;
-    let mut indent = 0;
     let mut positions: BTreeMap<String, usize> =
         sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect_map();
 
-    for (number, line) in text.lines().enumerate() {
-        let place = format!("{name}:{}", number + 1);
-        if let Err(exceeded) = ERRORS.check(errors.len()).and(CHILDREN.check(sections.len())) {
+    for (number, line) in lines(text) {
+        let place = format!("{name}:{number}");
+        if let Err(exceeded) = ERRORS.check(errors.len()) {
             errors.push(format!("{place}: {exceeded}"));
-            return;
+            return Ok(());
         }
 
-        let (code, commented) = strip_comment(line);
-        let value = code.trim();
-        if value.is_empty() {
-            // A blank line can be part of a multi-line value, but a comment line is not.
-            if let Some(entry) = current_value(sections, section, key.as_deref())
-                && !commented
-            {
-                entry.value.push('\n');
+        match (line, section) {
+            (Line::Comment, _) => {}
+            (Line::Continuation(value), _) => {
+                if let Some(entry) = current_value(sections, section, key.as_deref()) {
+                    entry.value.push('\n');
+                    entry.value.push_str(value);
+                }
             }
-            continue;
-        }
-
-        let own = line.len() - line.trim_start().len();
-        if own > indent
-            && let Some(entry) = current_value(sections, section, key.as_deref())
-        {
-            entry.value.push('\n');
-            entry.value.push_str(value);
-            continue;
-        }
-
-        indent = own;
-        if let Some(header) =
-            value.strip_prefix('[').and_then(|rest| rest.rfind(']').map(|end| &rest[..end]))
-        {
-            key = None;
-            section = Some(*positions.entry(header.to_owned()).or_insert_with(|| {
-                sections.push(Section {
-                    name: header.to_owned(),
-                    location: place,
-                    file,
-                    ..Section::default()
-                });
-                sections.len() - 1
-            }));
-        } else if let Some(section) = section {
-            let Some((name, value)) = value.split_once(['=', ':']) else {
-                errors.push(format!(
-                    "{place}: expected a section, KEY=VALUE or an indented continuation line"
-                ));
-                continue;
-            };
-            let name = name.trim().to_lowercase();
-            let entry = IniValue { value: value.trim().to_owned(), location: place, file };
-            if let Some(earlier) = sections[section].keys.insert(name.clone(), entry) {
-                sections[section].replaced.push((name.clone(), earlier));
+            (Line::Header(header), _) => {
+                key = None;
+                section = Some(*positions.entry(header.to_owned()).or_insert_with(|| {
+                    sections.push(Section {
+                        name: header.to_owned(),
+                        location: place,
+                        file,
+                        ..Section::default()
+                    });
+                    sections.len() - 1
+                }));
             }
-            key = Some(name);
-        } else {
-            errors.push(format!("{place}: this line comes before the first section"));
-            return;
+            (Line::Key(name, value), Some(section)) => {
+                let name = name.to_lowercase();
+                let entry = IniValue { value: value.to_owned(), location: place, file };
+                if let Some(earlier) = sections[section].keys.insert(name.clone(), entry) {
+                    sections[section].replaced.push((name.clone(), earlier));
+                }
+                key = Some(name);
+            }
+            (Line::Invalid, Some(_)) => errors.push(format!(
+                "{place}: expected a section, KEY=VALUE or an indented continuation line"
+            )),
+            (Line::Key(..) | Line::Invalid, None) => {
+                errors.push(format!("{place}: this line comes before the first section"));
+                return Ok(());
+            }
         }
     }
 
     for entry in sections.iter_mut().flat_map(|section| section.keys.values_mut()) {
         entry.value.truncate(entry.value.trim_end().len());
     }
+    Ok(())
+}
+
+/// Counts the sections before they are built, because each takes over a kilobyte.
+fn check_count(name: &str, text: &str, earlier: &[Section]) -> Result<(), String> {
+    let mut names: HashSet<&str> = earlier.iter().map(|section| section.name.as_str()).collect();
+    for (number, line) in lines(text) {
+        CHILDREN.check(names.len()).map_err(|exceeded| format!("{name}:{number}: {exceeded}"))?;
+        if let Line::Header(header) = line {
+            names.insert(header);
+        }
+    }
+    Ok(())
+}
+
+enum Line<'t> {
+    Comment,
+    /// More of the previous value. A blank line can be part of a value, but a comment is not.
+    Continuation(&'t str),
+    Header(&'t str),
+    Key(&'t str, &'t str),
+    Invalid,
+}
+
+/// Returns the lines of a file with their numbers, which begin at 1.
+fn lines(text: &str) -> impl Iterator<Item = (usize, Line<'_>)> {
+    let mut has_key = false;
+    let mut indent = 0;
+
+    (1..).zip(text.lines().map(move |line| {
+        let (code, commented) = strip_comment(line);
+        let code = code.trim();
+        let own_indent = line.len() - line.trim_start().len();
+        if code.is_empty() && commented {
+            return Line::Comment;
+        }
+        if code.is_empty() || (has_key && own_indent > indent) {
+            return Line::Continuation(code);
+        }
+
+        indent = own_indent;
+        if let Some((header, _)) = code.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
+            has_key = false;
+            Line::Header(header)
+        } else if let Some((name, value)) = code.split_once(['=', ':']) {
+            has_key = true;
+            Line::Key(name.trim(), value.trim())
+        } else {
+            Line::Invalid
+        }
+    }))
 }
 
 fn current_value<'a>(
@@ -148,7 +185,7 @@ mod tests {
         let mut wrong = Vec::new();
         let text = "; a comment\n[program:a]\nCommand = x --y=1;2 ; not this\nenvironment=A=1,\n   B=2\n# nor this\n\n  , C=3\n\
                     autostart: no\nnonsense\n[program:b]\n[program:a]\ncommand=z\n";
-        read("s.conf", 0, text, &mut sections, &mut wrong);
+        read("s.conf", 0, text, &mut sections, &mut wrong).expect("few sections");
         let value =
             |key: &str| sections[0].keys.get(key).map(|entry| (&*entry.value, &*entry.location));
         assert_eq!(value("command"), Some(("z", "s.conf:13")));

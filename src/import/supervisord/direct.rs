@@ -188,6 +188,9 @@ pub(in crate::import) fn convert(
     let mut totals = Totals::default();
     let mut errors = Vec::new();
     let source = Source::read(&request, &mut totals, &mut errors);
+    if source.is_too_large {
+        return Err(errors);
+    }
 
     convert_source(request, vars, &source, totals, errors)
 }

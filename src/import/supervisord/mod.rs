@@ -29,7 +29,6 @@ use super::ini::Section;
 use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
 use crate::tree::syntax::write::{Node, id, string};
-use crate::util::input::limits::CHILDREN;
 use crate::util::sort::StableSort;
 use source::Source;
 use values::Names;
@@ -62,8 +61,8 @@ pub fn import(request: &Asked) -> Result<Imported, Vec<String>> {
     let mut totals = Totals::default();
     let mut errors = Vec::new();
     let source = Source::read(request, &mut totals, &mut errors);
-    if !errors.is_empty() && CHILDREN.check(source.sections.len()).is_err() {
-        // The parser has reported the limit, and has read only a part of the file.
+    if source.is_too_large {
+        // Any further error would only follow from the missing sections.
         return Err(errors);
     }
     convert(request, &source, totals, errors)

@@ -17,6 +17,8 @@ pub(super) struct Source {
     pub include: Option<IniValue>,
     /// The patterns of that line that match no file.
     pub unmatched: Vec<String>,
+    /// Whether a file was left out, because the sections are over their limit.
+    pub is_too_large: bool,
     /// The directory of each file, for `%(here)s`.
     directories: Vec<PathBuf>,
     positions: BTreeMap<String, usize>,
@@ -69,13 +71,12 @@ impl Source {
         match totals.read(path) {
             Ok(text) => {
                 let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-                ini::read(
-                    &path.display().to_string(),
-                    self.directories.len(),
-                    &text,
-                    &mut self.sections,
-                    errors,
-                );
+                let name = path.display().to_string();
+                let file = self.directories.len();
+                if let Err(error) = ini::read(&name, file, &text, &mut self.sections, errors) {
+                    errors.push(error);
+                    self.is_too_large = true;
+                }
                 self.directories.push(absolute.parent().map(Path::to_owned).unwrap_or_default());
             }
             Err(why) => errors.push(why),
