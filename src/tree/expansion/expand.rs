@@ -92,6 +92,20 @@ pub struct Level {
     pub role: Role,
 }
 
+impl Level {
+    /// Returns this level with the `[defaults]` of a supervisor merged into it.
+    fn with_defaults_of(&self, supervisor: &Table) -> Level {
+        let mut inner = self.clone();
+        if let Some(defaults) = supervisor.get("defaults").and_then(Value::table) {
+            let merged = Rc::make_mut(&mut inner.defaults);
+            layers::merge(merged, defaults.clone());
+            // Other keys have been reported already, and each service would only report them again.
+            merged.entries.retain(|entry| keys::find(keys::AT_DEFAULTS, &entry.key).is_some());
+        }
+        inner
+    }
+}
+
 /// A planned child, with the positions that diagnostics about siblings need.
 pub struct PlannedChild {
     /// The engine's specification of the child.
@@ -175,17 +189,23 @@ impl Reader {
     }
 
     fn count_children(&mut self, written: &Table, level: &Level) {
+        let level = &level.with_defaults_of(written);
         for occurrence in self.all_occurrences(written, level) {
             if self.vars.report.is_stopped() {
                 return;
-            }
-            if rules::is_worker(&occurrence.table) {
-                continue;
             }
             let path = format!("{}/{}", level.path, occurrence.id);
             if self.exclusion_reason(&occurrence, &path).is_some() {
                 continue;
             }
+            if rules::is_worker(&occurrence.table) {
+                // A mount inherits only a few keys.
+                if !occurrence.table.has("mount") {
+                    self.vars.count_inherited(occurrence.table.span, level.defaults.count_values());
+                }
+                continue;
+            }
+
             let level = Level { path, items: occurrence.items, ..level.clone() };
             let Some(table) = self.resolve_include(occurrence.table, &level) else { continue };
             self.count_children(&table, &level);
@@ -203,13 +223,7 @@ impl Reader {
         settings: &DecodedTable,
         level: &Level,
     ) -> spec::Supervisor {
-        let mut inner = level.clone();
-        if let Some(defaults) = written.get("defaults").and_then(Value::table) {
-            let merged = Rc::make_mut(&mut inner.defaults);
-            layers::merge(merged, defaults.clone());
-            // Other keys have been reported already, and each service would only report them again.
-            merged.entries.retain(|entry| keys::find(keys::AT_DEFAULTS, &entry.key).is_some());
-        }
+        let mut inner = level.with_defaults_of(written);
         Rc::make_mut(&mut inner.environments).push(EnvironmentKeys::from_table(written));
         inner.otp = settings.keyword("semantics").map_or(level.otp, |word| word == "otp");
         inner.escalates |= failures::declares_escalation(settings);
