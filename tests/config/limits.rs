@@ -212,6 +212,36 @@ fn long_lists_are_refused() {
 }
 
 #[test]
+fn oversized_files_are_refused_before_they_use_much_memory() {
+    let paths = |count: usize| format!("directories = [{}]\n", "'d',".repeat(count));
+    let pool = "[[child]]\nid = 'w${n}'\neach.n = 2000\ncommand = 'true'\n";
+    let programs = lines(100_001, |n| format!("[program:p{n}]\ncommand=true"));
+
+    let bed = Bed::new();
+    for (command, text, limit) in [
+        ("check", SERVICE.repeat(100_001), "children"),
+        ("check", "k=1\n".repeat(1_000_000), "errors"),
+        ("check", format!("{SERVICE}{}", paths(2_000_000)), "paths per key"),
+        ("check", format!("id = 't'\n[defaults]\n{}{pool}", paths(10_000)), "inherited values"),
+        ("import supervisord", programs, "children"),
+    ] {
+        bed.write("input.toml", &text);
+        refuses(&bed, &format!("ulimit -d 100000; $W {command} input.toml"), limit);
+    }
+}
+
+#[test]
+fn disabled_services_inherit_nothing() {
+    let bed = Bed::new();
+    let defaults = format!("[defaults]\ndirectories = [{}]\n", "'d',".repeat(10_000));
+    let pool = "[[child]]\nid = 'w${n}'\neach.n = 2000\ncommand = 'true'\nenabled = false\n";
+    bed.write("t.toml", &format!("id = 't'\n{defaults}{SERVICE}{pool}"));
+
+    let (code, text) = shell(&bed, "$W check t.toml");
+    assert_eq!(code, Some(0), "{text}");
+}
+
+#[test]
 fn large_pools_are_within_the_limits_and_complete() {
     let bed = Bed::new();
     bed.write(

@@ -5,13 +5,18 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use super::oversized;
 use crate::tree::{self, Options};
 use crate::util::diagnostic::source;
 use crate::util::input;
 use crate::util::values::encoding;
 
 fn read_text(file: &Path) -> Option<String> {
-    encoding::decode(&input::read(file).ok()?).ok().filter(|text| input::check_toml(text).is_ok())
+    let text = encoding::decode(&input::read(file).ok()?).ok()?;
+    if input::check_toml(&text).is_err() || oversized::find(&text, false).is_some() {
+        return None;
+    }
+    Some(text)
 }
 
 /// Returns the absolute path that the `include` of a pointer file names.

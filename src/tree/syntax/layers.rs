@@ -12,12 +12,13 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use super::foreign::{self, Converted, Foreign};
+use super::oversized;
 use super::value::{self, Data, Table, TableEntry, Value};
 use crate::plan::supervisord::{Conversion, RemovedGroups};
 use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
-use crate::util::diagnostic::source::{self, Source, Span};
+use crate::util::diagnostic::source::{self, FileId, Source, Span};
 use crate::util::input;
 use crate::util::values::encoding;
 
@@ -29,6 +30,17 @@ pub fn read_file(
     scope: usize,
     named: Option<Span>,
 ) -> Option<Table> {
+    let file = read_source(vars, path, scope, named)?;
+    Some(value::parse(&mut vars.report, file))
+}
+
+/// Like [`read_file`], but leaves the text unparsed.
+fn read_source(
+    vars: &mut Variables,
+    path: &Path,
+    scope: usize,
+    named: Option<Span>,
+) -> Option<FileId> {
     let wrong = |vars: &mut Variables, why: String| {
         let message = format!("cannot read {}: {why}", path.display());
         match named {
@@ -82,6 +94,20 @@ pub fn read_file(
     if !origins.is_empty() {
         vars.report.origins = Some((file, origins));
     }
+    Some(file)
+}
+
+/// Parses a tree file or a layer, unless it is plainly over a limit. See [`oversized::find`] for
+/// `is_whole`.
+fn parse_tree(vars: &mut Variables, file: FileId, is_whole: bool) -> Option<Table> {
+    if let Some(excess) = oversized::find(&vars.report.sources.file(file).text, is_whole) {
+        let span = value::span(file, &excess.range);
+        if let Some(error) = excess.error {
+            vars.report.error(span, error);
+        }
+        vars.report.exceeded(Some(span), excess.exceeded);
+        return None;
+    }
     Some(value::parse(&mut vars.report, file))
 }
 
@@ -133,8 +159,9 @@ pub fn read_tree(
     scope: usize,
     named: Option<Span>,
 ) -> Option<Table> {
-    let mut tree = read_file(vars, path, scope, named)?;
+    let file = read_source(vars, path, scope, named)?;
     let mut layers = vars.files.layers(path);
+    let mut tree = parse_tree(vars, file, named.is_none() && layers.is_empty())?;
     let mut layer_directory = path.with_extension("d");
 
     if let (Some(include), [entry], None) = (tree.text("include"), &tree.entries[..], named) {
@@ -147,8 +174,9 @@ pub fn read_tree(
                 .warning(span, message)
                 .hint(format!("move it to {}", target.with_extension("d").display()));
         }
-        tree = read_file(vars, &target, scope, Some(span))?;
+        let file = read_source(vars, &target, scope, Some(span))?;
         layers = vars.files.layers(&target);
+        tree = parse_tree(vars, file, layers.is_empty())?;
         layer_directory = target.with_extension("d");
     }
     vars.admission.add_path(&layer_directory);
@@ -157,7 +185,9 @@ pub fn read_tree(
         if vars.report.is_stopped() {
             break;
         }
-        if let Some(mut layer) = read_file(vars, &layer, scope, None) {
+        if let Some(file) = read_source(vars, &layer, scope, None)
+            && let Some(mut layer) = parse_tree(vars, file, false)
+        {
             drop_removed_groups(&mut layer, &tree, &vars.removed_groups);
             merge(&mut tree, layer);
         }

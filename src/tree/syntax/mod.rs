@@ -6,6 +6,7 @@ pub mod files;
 pub(crate) mod foreign;
 pub(crate) mod head;
 pub(super) mod layers;
+mod oversized;
 pub(super) mod value;
 pub(crate) mod write;
 pub(super) mod written_keys;

@@ -223,7 +223,7 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
     convert.table(table.into_inner(), &range)
 }
 
-fn span(file: FileId, range: &std::ops::Range<usize>) -> Span {
+pub(super) fn span(file: FileId, range: &std::ops::Range<usize>) -> Span {
     let byte = |at| u32::try_from(at).unwrap_or(u32::MAX);
     Span { file, start: byte(range.start), end: byte(range.end) }
 }
