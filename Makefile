@@ -74,7 +74,7 @@ debug:
 
 # A first look needs no TLS, mail, terminal UI or web console, and nothing that serves only later edits.
 # `make quick-test` uses the same build. Naming one small test here makes Cargo choose the same features of the dependencies.
-FIRST_BUILD = --profile dev --no-default-features --features full --config profile.dev.incremental=false
+FIRST_BUILD = --profile dev --no-default-features --features program,full --config profile.dev.incremental=false
 .PHONY: first-look
 first-look:
 	cargo build $(FIRST_BUILD) --bin woodward --test oracle
@@ -201,7 +201,7 @@ SMALL := -C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs \
 # The init supervises few services, so size matters more than the speed of a restart.
 SMALL_PROFILE = dist
 SMALL_LEVEL = $(if $(filter dist,$(SMALL_PROFILE)),-C opt-level=z)
-SMALL_ARGUMENTS = --no-default-features --profile $(SMALL_PROFILE) --bin woodward --target-dir $(BUILT)/small/build
+SMALL_ARGUMENTS = --no-default-features --features program --profile $(SMALL_PROFILE) --bin woodward --target-dir $(BUILT)/small/build
 SMALL_TARGET = $(if $(CROSS),$(ARCH)-unknown-linux-gnu,$(HOST))
 SMALL_DIRECTORY = $(BUILT)/small$(CROSS:%=/%)
 small:
@@ -274,15 +274,17 @@ lint-rust:
 
 # The small build has modules of its own, which no other build compiles. Its placeholder for the cluster is `Copy`, unlike the real one.
 lint-small:
-	cargo clippy --no-default-features --bin woodward -- -D warnings -A clippy::clone_on_copy
+	cargo clippy --no-default-features --features program --bin woodward -- -D warnings -A clippy::clone_on_copy
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
 lint-ractor:
 	cargo check --quiet --lib --no-default-features --features ractor/cluster,ractor/async-trait
 
-# The tests of a program that embeds woodward without default features, as the guide recommends.
+# The library without default features, as the guide recommends. Its tests need `program`, because they send commands to their trees.
 embed-check:
-	cargo test --package woodward --no-default-features --test embed
+	cargo clippy --package woodward --no-default-features --lib -- -D warnings -A clippy::clone_on_copy
+	cargo clippy --package woodward --no-default-features --features full --lib -- -D warnings
+	cargo test --package woodward --no-default-features --features program --test embed
 
 .PHONY: lint-small lint-api lint-scripts lint-crates
 lint: lint-rust lint-small lint-api lint-scripts lint-ractor lint-crates

@@ -9,6 +9,7 @@ use tokio::sync::broadcast;
 
 use crate::embed::{Builder, Control, Event};
 
+#[cfg(feature = "program")]
 pub use crate::cli::main;
 pub use crate::embed::events::EventTexts;
 pub use crate::util::version::set_commit;

@@ -557,3 +557,21 @@ fn invariants_name_tests_that_exist() {
     let missing: Vec<&str> = named.into_iter().filter(|test| !exists(test)).collect();
     assert_eq!(missing, [] as [&str; 0], "the page names tests that do not exist");
 }
+
+#[test]
+fn only_the_feature_program_brings_in_clap() {
+    let manifest = manifest("Cargo.toml");
+    for name in dependencies(&manifest).into_iter().filter(|name| name.starts_with("clap")) {
+        assert_eq!(manifest["dependencies"][name].get("optional"), Some(&true.into()), "{name}");
+    }
+
+    let features = manifest["features"].as_table().expect("the features are a table");
+    for (feature, enables) in features {
+        let enables = enables.as_array().expect("a feature is a list");
+        let has_program = enables
+            .iter()
+            .filter_map(|item| item.as_str())
+            .any(|item| item == "program" || item.contains("clap"));
+        assert_eq!(has_program, feature == "default" || feature == "program", "{feature}");
+    }
+}

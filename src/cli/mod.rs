@@ -15,6 +15,7 @@ mod control;
 mod deploy;
 mod develop;
 mod docs;
+mod entry;
 mod hosts;
 mod inspect;
 mod installed;
@@ -26,16 +27,16 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::control::client::REQUESTER_VARIABLE;
-use crate::os::stage;
 use crate::tools::container;
 use crate::tools::pacemaker::agent;
 use crate::tools::systemd::{attend, generator, ready};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 
 use crate::daemon::{self, trial};
 pub use crate::util::report;
 use crate::util::report::{Code, Failure};
+use entry::{has_json_option, usage_failure, wants_json};
 
 /// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
@@ -122,18 +123,7 @@ enum CliCommand {
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let mut args = std::env::args_os().skip(1);
-    if args.next().is_some_and(|verb| verb == stage::VERB) {
-        woodward_keeper::first::unblock();
-        return stage::enter(args);
-    }
-
-    crate::os::own_process::memory::frugal();
-    if let Some(code) = woodward_keeper::resume(crate::os::members) {
-        return ExitCode::from(code);
-    }
-    crate::import::direct::enable();
-    if let Some(code) = supervisor::main() {
+    if let Some(code) = entry::run_without_parser() {
         return code;
     }
 
@@ -259,14 +249,6 @@ fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// Returns whether the innermost command was given `--json`.
-fn wants_json(matches: &ArgMatches) -> bool {
-    match matches.subcommand() {
-        Some((_, below)) => wants_json(below),
-        None => matches!(matches.try_get_one::<bool>("json"), Ok(Some(true))),
-    }
-}
-
 /// Returns the command line. The options of its commands are built when they are used.
 fn parser() -> clap::Command {
     Cli::command().mut_subcommands(hosts::add_options)
@@ -304,7 +286,7 @@ fn command() -> clap::Command {
 /// Prints the help, the version or a usage error. `words` are the arguments without the program's
 /// name.
 fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
-    report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
+    report::use_json(has_json_option(words));
     let above = || leading_commands(words.iter().cloned());
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(word)) => word.as_str(),
@@ -345,11 +327,6 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
             Failure::usage(format!("unknown command {word:?}")).hint(hint).report()
         }
         kind => {
-            let text = error.render().to_string();
-            let text = text.strip_prefix("error: ").unwrap_or(&text);
-            let what: Vec<&str> =
-                text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
-
             let above = above();
             let hint = match kind {
                 ErrorKind::UnknownArgument => {
@@ -362,9 +339,7 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
                 _ => None,
             };
             let hint = hint.unwrap_or_else(|| format!("woodward {above}--help shows the usage"));
-            Failure::usage(format!("cannot read the command line: {}", what.join(" ")))
-                .hint(hint)
-                .report()
+            usage_failure(error).hint(hint).report()
         }
     }
 }

@@ -29,10 +29,10 @@ pub fn redirection() -> Option<Host> {
 
 /// The `--socket` option of every command that talks to a daemon.
 #[derive(Clone)]
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[cfg_attr(feature = "program", derive(clap::Args))]
 pub struct Target {
     /// The daemon's socket [default: $WOODWARD_SOCKET, or all daemons]
-    #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
+    #[cfg_attr(feature = "program", arg(long, value_name = "PATH"))]
     socket: Option<PathBuf>,
 }
 

@@ -14,19 +14,19 @@ use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::pluralize;
 
 /// The options that select the trees to run.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub(crate) struct Trees {
     /// Tree files [default: all files in the `trees` directory]
-    #[cfg_attr(feature = "full", arg(value_name = "FILE"))]
+    #[arg(value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
     /// Set a variable of the trees
-    #[cfg_attr(feature = "full", arg(long = "var", value_name = "NAME=VALUE", value_parser = variable))]
+    #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     pub(crate) vars: Vec<(String, String)>,
     /// Run only the subtree at this path, as a separate tree
-    #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
+    #[arg(long, value_name = "PATH")]
     pub(crate) at: Option<String>,
     /// Act as an init process even when not running as PID 1
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(crate) init: bool,
 }
 

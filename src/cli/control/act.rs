@@ -32,20 +32,20 @@ use crate::util::values::{list_first, shell_quote};
 const MAX_NAMED: usize = 8;
 
 /// The options shared by the commands that act on children.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct RequestArgs {
     /// The reason, shown in the status and the event log
-    #[cfg_attr(feature = "full", arg(short, long = "message", value_name = "TEXT"))]
+    #[arg(short, long = "message", value_name = "TEXT")]
     pub(in crate::cli) message: Option<String>,
     /// Return as soon as the request is accepted
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) no_wait: bool,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) timeout: Timeout,
     /// Print progress as JSON lines, with the outcome last
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

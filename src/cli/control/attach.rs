@@ -13,26 +13,23 @@ use crate::control::target::Target;
 ///
 /// The service must have console = true. This shows the last screenful and makes
 /// you the typist. Any number of other clients can watch. Press Ctrl-] to detach.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// The service's path, or a unique suffix of it
     pub(in crate::cli) path: String,
     /// Watch without typing
-    #[cfg_attr(feature = "full", arg(long, short))]
+    #[arg(long, short)]
     pub(in crate::cli) read_only: bool,
     /// Type this line and Enter, then detach
-    #[cfg_attr(
-        feature = "full",
-        arg(long, value_name = "TEXT", conflicts_with = "read_only", allow_hyphen_values = true)
-    )]
+    #[arg(long, value_name = "TEXT", conflicts_with = "read_only", allow_hyphen_values = true)]
     pub(in crate::cli) send: Option<OsString>,
     /// Let Ctrl-C, Ctrl-D, Ctrl-Z and Ctrl-\ reach the service
-    #[cfg_attr(feature = "full", arg(long, conflicts_with = "read_only"))]
+    #[arg(long, conflicts_with = "read_only")]
     pub(in crate::cli) control_keys: bool,
     /// Detach after this time and exit with 75 [default: 30s with --send]
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
+    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

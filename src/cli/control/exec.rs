@@ -15,20 +15,20 @@ use crate::util::values::encoding;
 /// The command gets the service's user, environment, working directory, limits
 /// and sandbox, or runs inside its container. woodward exits with the command's
 /// exit code.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// The service's path, or a unique suffix of it
     pub(in crate::cli) path: String,
     /// Use pipes even if standard input and output are a terminal
-    #[cfg_attr(feature = "full", arg(long, short = 'T'))]
+    #[arg(long, short = 'T')]
     pub(in crate::cli) no_tty: bool,
     /// Terminate the command after this time and exit with 75
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
+    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
     /// The program and its arguments; no shell is run
-    #[cfg_attr(feature = "full", arg(last = true, required = true, value_name = "COMMAND"))]
+    #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(in crate::cli) command: Vec<OsString>,
 }
 

@@ -20,14 +20,15 @@ const MATCH_OPTIONS: MatchOptions = MatchOptions {
 };
 
 /// The children selected on the command line.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Selection {
     /// Services or supervisors: full paths, unique suffixes of paths, or patterns
     /// such as 'site/web*'
-    #[cfg_attr(feature = "full", arg(value_name = "PATH", required_unless_present_any = ["all", "host"]))]
+    #[arg(value_name = "PATH", required_unless_present = "all")]
+    #[cfg_attr(feature = "full", arg(required_unless_present = "host"))]
     pub paths: Vec<String>,
     /// Select every tree
-    #[cfg_attr(feature = "full", arg(long, conflicts_with = "paths"))]
+    #[arg(long, conflicts_with = "paths")]
     pub all: bool,
 }
 

@@ -10,21 +10,21 @@ use crate::ui::waits::describe;
 use crate::util::report::{self, Code, Failure};
 
 /// List, cancel or force operations that wait for busy services
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Cancel this operation, and resume the services that it has drained
-    #[cfg_attr(feature = "full", arg(long, value_name = "ID", conflicts_with = "now"))]
+    #[arg(long, value_name = "ID", conflicts_with = "now")]
     pub(in crate::cli) cancel: Option<String>,
     /// Let this operation go ahead now, which interrupts the busy services
-    #[cfg_attr(feature = "full", arg(long, value_name = "ID"))]
+    #[arg(long, value_name = "ID")]
     pub(in crate::cli) now: Option<String>,
     /// The reason, shown in the event log
-    #[cfg_attr(feature = "full", arg(short, long, value_name = "TEXT"))]
+    #[arg(short, long, value_name = "TEXT")]
     pub(in crate::cli) message: Option<String>,
     /// Print a JSON array with one object per operation
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

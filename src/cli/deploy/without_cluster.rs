@@ -1,9 +1,10 @@
 //! Replaces the cluster lookups of the shared commands in the small build, where every tree runs on
 //! this host.
 
+use crate::cli::control::act::RequestArgs;
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::ApiError;
-use crate::util::report::Failure;
+use crate::util::report::{Code, Failure};
 
 pub fn remote_group_lines(_: &Client, _: &Endpoint) -> Vec<String> {
     Vec::new()
@@ -31,4 +32,8 @@ pub fn locate_remote_in_any(_: &Client, _: &str) -> Option<(String, String)> {
 
 pub fn explain_not_found(_: &Client, _: &str, problem: ApiError) -> Failure {
     problem.into()
+}
+
+pub fn start_unplaced_group(_: &str, _: RequestArgs) -> Option<Result<Code, Failure>> {
+    None
 }

@@ -25,34 +25,31 @@ use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
 
 /// Show the event log
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
-    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// Keep printing new events until interrupted, or until the time of --until
-    #[cfg_attr(feature = "full", arg(short, long))]
+    #[arg(short, long)]
     pub(in crate::cli) follow: bool,
     /// Show the last N events of the history [default: the events of the current or last run]
-    #[cfg_attr(
-        feature = "full",
-        arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")
-    )]
+    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
     pub(in crate::cli) lines: Option<usize>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) filter: filter::Options,
     /// Print one JSON object per line
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// Leave OTP's reports out of the JSON output, from which -H prints text
     #[cfg(feature = "full")]
     #[arg(long, hide = true)]
     no_reports: bool,
     /// Use the history of `run --state DIR` if no daemon is running
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

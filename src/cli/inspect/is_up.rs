@@ -15,21 +15,21 @@ use std::time::Duration;
 /// Exit with 0 if every service is up or has completed
 ///
 /// A failed run of a scheduled job does not change the exit code.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: all]
-    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// Wait up to this long for the daemon and the services, e.g. 30s
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
+    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
     pub(in crate::cli) wait: Option<Duration>,
     /// Print what is not up as a JSON object
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// The directory that was given to `run --state`
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

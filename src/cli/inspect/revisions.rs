@@ -19,21 +19,21 @@ use crate::util::report::{self, Code, Failure};
 const RESULT_WIDTH: usize = 32;
 
 /// List the revisions of a tree: what changed, who changed it, and the result
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// The tree [default: all running trees]
-    #[cfg_attr(feature = "full", arg(value_name = "TREE"))]
+    #[arg(value_name = "TREE")]
     pub(in crate::cli) tree: Option<String>,
     /// Show this revision, and how it differs from the one before it
-    #[cfg_attr(feature = "full", arg(value_name = "NUMBER"))]
+    #[arg(value_name = "NUMBER")]
     pub(in crate::cli) number: Option<u64>,
     /// Print a JSON array with one object per revision
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// The directory that was given to `run --state`
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

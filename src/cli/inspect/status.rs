@@ -30,25 +30,25 @@ use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
 
 /// Show the condition of all services, or the named ones in detail
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
-    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// List every service, even in large groups, and the trees that have stopped
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) all: bool,
     /// Refresh every second until Ctrl-C
-    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    #[arg(long, conflicts_with = "json")]
     pub(in crate::cli) watch: bool,
     /// Print a JSON array with one object per supervisor and service
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// The directory that was given to `run --state`
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

@@ -22,22 +22,22 @@ use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
 
 /// Explain why a service is in its state and what happens next
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: the
     /// most urgent problem, or else the latest incident]
-    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// Print a JSON object, or an array of objects for several paths
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// Print a timeline of one incident as SVG
-    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    #[arg(long, conflicts_with = "json")]
     pub(in crate::cli) svg: bool,
     /// The directory that was given to `run --state`
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

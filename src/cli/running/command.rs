@@ -27,13 +27,12 @@ use crate::util::values::quantities;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The options for supervising a single command.
-#[derive(Default)]
-#[cfg_attr(feature = "full", derive(clap::Args))]
-#[cfg_attr(feature = "full", group(skip))]
-#[cfg_attr(feature = "full", command(next_help_heading = "For run -- COMMAND"))]
+#[derive(Default, clap::Args)]
+#[group(skip)]
+#[command(next_help_heading = "For run -- COMMAND")]
 pub(in crate::cli) struct Args {
     /// Run this command as a container's init; with FILE, beside the tree
-    #[cfg_attr(feature = "full", arg(last = true, value_name = "COMMAND"))]
+    #[arg(last = true, value_name = "COMMAND")]
     pub(in crate::cli) command: Vec<OsString>,
     /// Which processes receive signals: tree, group or process
     ///
@@ -41,25 +40,25 @@ pub(in crate::cli) struct Args {
     /// go to the command. With `group`, SIGTERM goes to all processes and other
     /// signals go to the command's process group. With `process`, every signal
     /// goes to the command only.
-    #[cfg_attr(feature = "full", arg(long, value_name = "SCOPE", value_parser = reach))]
+    #[arg(long, value_name = "SCOPE", value_parser = reach)]
     pub(in crate::cli) signals: Option<Reach>,
     /// Translate a signal, e.g. TERM:QUIT; TERM:0 drops it
-    #[cfg_attr(feature = "full", arg(long, value_name = "FROM:TO", value_parser = rewrite))]
+    #[arg(long, value_name = "FROM:TO", value_parser = rewrite)]
     pub(in crate::cli) rewrite: Vec<(u8, u8)>,
     /// Report these exit codes of the command as 0
-    #[cfg_attr(feature = "full", arg(long, value_name = "CODE", value_delimiter = ','))]
+    #[arg(long, value_name = "CODE", value_delimiter = ',')]
     pub(in crate::cli) success: Vec<u8>,
     /// Time that leftover processes get to exit [default: 5s]
     ///
     /// Beside a tree, this is also the time that the command has to exit after a
     /// stop signal, before the services are stopped.
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = quantities::duration))]
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     pub(in crate::cli) grace: Option<Duration>,
     /// Receive this signal when the parent process exits
-    #[cfg_attr(feature = "full", arg(long, value_name = "SIGNAL", value_parser = signal))]
+    #[arg(long, value_name = "SIGNAL", value_parser = signal)]
     pub(in crate::cli) parent_death: Option<u8>,
     /// Report each orphan process that is reaped
-    #[cfg_attr(feature = "full", arg(long, short))]
+    #[arg(long, short)]
     pub(in crate::cli) verbose: bool,
 }
 

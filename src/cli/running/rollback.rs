@@ -20,52 +20,49 @@ use crate::util::report::{self, Code, Failure};
 /// saved variables, and does not change the files on disk. It runs no
 /// `apply_first` step. Repeating the command does not go back further.
 /// With -H, it undoes the last rollout, and restores the files on disk too.
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// The tree [default: the only running tree]
-    #[cfg_attr(feature = "full", arg(value_name = "TREE"))]
+    #[arg(value_name = "TREE")]
     pub(in crate::cli) tree: Option<String>,
     /// The revision [default: the last one that worked and was not rolled back]
-    #[cfg_attr(feature = "full", arg(long, value_name = "NUMBER"))]
+    #[arg(long, value_name = "NUMBER")]
     pub(in crate::cli) to: Option<String>,
     /// Use the `stored` or the `current` values of environment files and secret
     /// variables. It is needed if they differ; in a terminal, woodward asks
-    #[cfg_attr(feature = "full", arg(long, value_name = "WHICH"))]
+    #[arg(long, value_name = "WHICH")]
     pub(in crate::cli) environment: Option<String>,
     /// Change nothing unless the named files are those of the revision. With
     /// --exact=false, start the files that are on disk [default: true]
-    #[cfg_attr(
-        feature = "full",
-        arg(
+    #[arg(
             long,
             value_name = "BOOL",
             num_args = 0..=1,
             require_equals = true,
             default_missing_value = "true"
-        )
-    )]
+        )]
     pub(in crate::cli) exact: Option<bool>,
     /// Show what would change, and change nothing
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) dry_run: bool,
     /// The reason, shown in the revisions and the event log
-    #[cfg_attr(feature = "full", arg(short, long = "message", value_name = "TEXT"))]
+    #[arg(short, long = "message", value_name = "TEXT")]
     pub(in crate::cli) message: Option<String>,
     /// Do not wait for busy services
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) now: bool,
     /// Do not wait for services to stop and start
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) no_wait: bool,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) timeout: Timeout,
     /// The rollout of -H that this rollback undoes
-    #[cfg_attr(feature = "full", arg(long, hide = true, value_name = "ID"))]
+    #[arg(long, hide = true, value_name = "ID")]
     pub(in crate::cli) rollout: Option<String>,
     /// Print the forecast, events and outcome as JSON lines
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 

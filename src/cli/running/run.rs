@@ -22,12 +22,12 @@ use crate::daemon::existing::{
     announce_other_trees, forget_killed_container, is_in_unit, keeper_of, own_unit,
     reject_copied_state,
 };
+#[cfg(feature = "full")]
+use crate::daemon::trees::cannot_read_settings;
 use crate::daemon::trees::{
     Trees, absolute, cannot_run_with_settings, options, plans, through_links,
 };
-#[cfg(feature = "full")]
-use crate::daemon::trees::{cannot_read_settings, variable};
-use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
+use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id, variable};
 use crate::daemon::{left_out, lost_state};
 use crate::os;
 use crate::record::destinations::console::json_message;
@@ -41,22 +41,22 @@ use crate::util::input;
 use crate::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
 
 /// Start trees and supervise their services
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 #[cfg_attr(
     feature = "full",
     command(after_help = "Run `woodward settings` to list the keys for --set and their values.")
 )]
 pub struct Args {
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) trees: Trees,
     /// Listen on this socket [default: $WOODWARD_SOCKET]
-    #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
+    #[arg(long, value_name = "PATH")]
     pub(in crate::cli) socket: Option<PathBuf>,
     /// Keep run state and history in this directory
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
     /// Change a setting, such as format=json
-    #[cfg_attr(feature = "full", arg(long, value_name = "KEY=VALUE", value_parser = variable))]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = variable)]
     pub(in crate::cli) set: Vec<Flag>,
     /// Run in the background; return when everything is up or has failed
     #[cfg(feature = "full")]
@@ -66,7 +66,7 @@ pub struct Args {
     #[cfg(feature = "full")]
     #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) command: command::Args,
 }
 

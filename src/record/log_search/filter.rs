@@ -10,17 +10,18 @@ use crate::util::terminal;
 use crate::util::values::moments;
 
 /// The options that select lines or events.
-#[cfg_attr(feature = "full", derive(clap::Args))]
-#[cfg_attr(feature = "full", group(id = "filter"))]
+#[cfg_attr(feature = "program", derive(clap::Args))]
+#[cfg_attr(feature = "program", group(id = "filter"))]
 pub struct Options {
     /// Show entries from this time on, such as 10m (ago), 03:12 or yesterday
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", allow_hyphen_values = true))]
+    #[cfg_attr(feature = "program", arg(long, value_name = "TIME", allow_hyphen_values = true))]
     pub(crate) since: Option<String>,
     /// Show entries up to this time
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", allow_hyphen_values = true))]
+    #[cfg_attr(feature = "program", arg(long, value_name = "TIME", allow_hyphen_values = true))]
     pub(crate) until: Option<String>,
     /// Show entries whose text matches; case is ignored unless REGEX contains an uppercase letter
-    #[cfg_attr(feature = "full", arg(short, long, value_name = "REGEX"))]
+    #[cfg_attr(feature = "program", arg(short, long, value_name = "REGEX"))]
+    #[cfg_attr(all(feature = "program", not(feature = "full")), arg(hide = true))]
     pub(crate) grep: Option<String>,
 }
 

@@ -42,11 +42,10 @@ pub(crate) fn attempts(interval: Duration, within: Duration) -> impl Iterator<It
 }
 
 /// The `--timeout` option.
-#[derive(Default)]
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(Default, clap::Args)]
 pub(crate) struct Timeout {
     /// Stop waiting after this time, e.g. 30s, and exit with 75
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
+    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
     pub(crate) timeout: Option<Duration>,
 }
 

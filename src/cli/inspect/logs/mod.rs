@@ -36,30 +36,27 @@ use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
 /// Show service output
-#[cfg_attr(feature = "full", derive(clap::Args))]
+#[derive(clap::Args)]
 pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
-    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// Keep printing new lines until interrupted, or until the time of --until
-    #[cfg_attr(feature = "full", arg(short, long))]
+    #[arg(short, long)]
     pub(in crate::cli) follow: bool,
     /// Show only the last N lines [default: 50, or all lines with --since or --until]
-    #[cfg_attr(
-        feature = "full",
-        arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")
-    )]
+    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
     pub(in crate::cli) lines: Option<usize>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) filter: filter::Options,
     /// Print one JSON object per line
-    #[cfg_attr(feature = "full", arg(long))]
+    #[arg(long)]
     pub(in crate::cli) json: bool,
     /// Use the history of `run --state DIR` if no daemon is running
-    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    #[arg(long, value_name = "DIR")]
     pub(in crate::cli) state: Option<PathBuf>,
-    #[cfg_attr(feature = "full", command(flatten))]
+    #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 
