@@ -26,7 +26,7 @@ use crate::control::json_lines_response;
 use crate::control::message::ApiError;
 use crate::control::params::KEEP_WAITING;
 use crate::control::places::Host;
-use crate::net::http::DaemonConnection;
+use crate::net::client::DaemonConnection;
 use crate::net::server::serve_client;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;

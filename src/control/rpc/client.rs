@@ -1,6 +1,6 @@
 //! The client's side: the password of `supervisorctl`, and its calls of the XML-RPC interface.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -8,11 +8,14 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, Version, header};
 use serde_json::Value;
 
 use super::{RpcFault, WRONG_PASSWORD, xml};
 use crate::control::message::ApiError;
 use crate::import::supervisord::own::expand_home;
+use crate::net::client::exchange;
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::report::Code;
 
@@ -30,11 +33,6 @@ pub(crate) fn log_in(username: &str, password: &str) {
 /// Returns the value of the header `Authorization`, if this process has a password.
 pub(in crate::control) fn authorization() -> Option<&'static str> {
     AUTHORIZATION.get().map(String::as_str)
-}
-
-/// Returns that header as a line, or an empty string.
-fn authorization_line() -> String {
-    authorization().map(|value| format!("authorization: {value}\r\n")).unwrap_or_default()
 }
 
 /// The server that a `serverurl` names.
@@ -62,13 +60,27 @@ impl Address {
         })
     }
 
-    /// Sends a request, and returns the whole response.
-    fn exchange(&self, request: &str, timeout: Option<Duration>) -> io::Result<Vec<u8>> {
+    /// Posts a call, and returns the whole response.
+    fn post(&self, call: String, timeout: Option<Duration>) -> io::Result<Response<Bytes>> {
+        let host = match self {
+            Address::Socket(_) => "localhost".to_owned(),
+            Address::Port(host, number) => format!("{host}:{number}"),
+        };
+        let mut request =
+            Request::post("/RPC2").version(Version::HTTP_10).header(header::HOST, host);
+        if let Some(login) = authorization() {
+            request = request.header(header::AUTHORIZATION, login);
+        }
+        let request = request.header(header::CONTENT_TYPE, "text/xml").body(Bytes::from(call));
+        let request = request.map_err(io::Error::other)?;
+        // Escaping can make the text of a log five times as long.
+        let max_body = 5 * RPC_RESPONSE.max;
+
         match self {
             Address::Socket(socket) => {
                 let stream = UnixStream::connect(socket)?;
-                stream.set_read_timeout(timeout)?;
-                exchange(stream, request)
+                stream.set_nonblocking(true)?;
+                exchange(|| tokio::net::UnixStream::from_std(stream), request, max_body, timeout)
             }
             Address::Port(host, number) => {
                 let mut stream = Err(io::ErrorKind::AddrNotAvailable.into());
@@ -76,8 +88,8 @@ impl Address {
                     stream = stream.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT));
                 }
                 let stream = stream?;
-                stream.set_read_timeout(timeout)?;
-                exchange(stream, request)
+                stream.set_nonblocking(true)?;
+                exchange(|| tokio::net::TcpStream::from_std(stream), request, max_body, timeout)
             }
         }
     }
@@ -92,51 +104,25 @@ impl std::fmt::Display for Address {
     }
 }
 
-fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
-    stream.write_all(request.as_bytes())?;
-
-    // Escaping can make the text of a log five times as long.
-    let mut response = Vec::new();
-    stream.take(5 * RPC_RESPONSE.max as u64).read_to_end(&mut response)?;
-    Ok(response)
-}
-
 /// Calls a method. Only a query has a timeout, because programs may take long to start and to stop.
 pub(crate) fn call(
     address: &Address,
     method: &str,
     arguments: &[Value],
 ) -> Result<Result<Value, RpcFault>, ApiError> {
-    let body = xml::write_call(method, arguments);
-    let host = match address {
-        Address::Socket(_) => "localhost".to_owned(),
-        Address::Port(host, number) => format!("{host}:{number}"),
+    let not_supervisord = || {
+        let why = format!("the server at {address} was not started as `supervisord`");
+        ApiError::with_code(Code::Failed, format!("cannot call {method}: {why}"))
     };
-    let request = format!(
-        "POST /RPC2 HTTP/1.0\r\nhost: {host}\r\n{}content-type: text/xml\r\ncontent-length: {}\r\n\r\n{body}",
-        authorization_line(),
-        body.len()
-    );
-
     let is_query = method.starts_with("supervisor.get") || method.starts_with("supervisor.read");
-    let response = address.exchange(&request, is_query.then_some(TIMEOUT)).map_err(|error| {
-        ApiError::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}"))
+    let response = address.post(xml::write_call(method, arguments), is_query.then_some(TIMEOUT));
+    let response = response.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => not_supervisord(),
+        _ => ApiError::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}")),
     })?;
 
-    let mut headers = [httparse::EMPTY_HEADER; 128];
-    let mut head = httparse::Response::new(&mut headers);
-    let body = match head.parse(&response) {
-        Ok(httparse::Status::Complete(length)) => &response[length..],
-        _ => &[],
-    };
-
-    xml::read_response(&String::from_utf8_lossy(body)).ok_or_else(|| match head.code {
-        Some(401) => ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD),
-        _ => ApiError::with_code(
-            Code::Failed,
-            format!(
-                "cannot call {method}: the server at {address} was not started as `supervisord`"
-            ),
-        ),
-    })
+    if response.status() == StatusCode::UNAUTHORIZED {
+        return Err(ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD));
+    }
+    xml::read_response(&String::from_utf8_lossy(response.body())).ok_or_else(not_supervisord)
 }

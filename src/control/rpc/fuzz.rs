@@ -1,15 +1,15 @@
 //! The properties that the fuzz target checks for the requests and responses of XML-RPC.
 
-use super::{Head, xml};
+use super::{credentials, peeked_authorization, xml};
 use crate::util::input::xml::check_size;
 
 /// Reads a call or a response, which the head of an HTTP request may precede.
 pub(crate) fn message(data: &[u8]) {
-    let head = Head::parse(data).ok().flatten();
-    if let Some(head) = &head {
-        assert!(Head::parse(&data[..head.length - 1]).is_ok_and(|shorter| shorter.is_none()));
+    if let Some((username, _)) = peeked_authorization(data).and_then(credentials) {
+        assert!(!username.contains(':'));
     }
-    let body = String::from_utf8_lossy(&data[head.map_or(0, |head| head.length)..]);
+    let start = memchr::memchr(b'<', data).unwrap_or(0);
+    let body = String::from_utf8_lossy(&data[start..]);
 
     // Writing replaces the characters that XML lacks, so only the second round trip changes
     // nothing.

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::Value;
-use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
+use super::RpcFault;
+use super::exchange::{Exchange, RESPONSE_TIMEOUT};
 use super::methods::{BAD_ARGUMENTS, FAILED, NO_FILE};
-use super::{RpcFault, Stream, send};
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::input::hang;
 use crate::util::input::limits::RPC_RESPONSE;
@@ -166,23 +166,28 @@ impl Cursor {
 
 /// Sends the end of a log and everything that is added to it, until the client disconnects.
 pub(super) async fn follow(
-    stream: &mut dyn Stream,
+    exchange: &mut Exchange,
     file: Option<PathBuf>,
 ) -> Result<(), StatusCode> {
     let file = file.ok_or(StatusCode::NOT_FOUND)?;
     let (mut bytes, mut cursor) =
         Cursor::open(file, FOLLOW_FROM).await.map_err(|_| StatusCode::NOT_FOUND)?;
 
-    let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
-    let mut is_connected = send(stream, head.as_bytes()).await;
-    while is_connected {
-        is_connected = if bytes.is_empty() {
-            !matches!(timeout(POLL_INTERVAL, stream.read(&mut [0; 256])).await, Ok(Ok(0) | Err(_)))
-        } else {
-            send(stream, &[format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].concat())
-                .await
-        };
+    let chunks = exchange.respond_in_chunks("text/plain;charset=utf-8");
+    loop {
+        if bytes.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        } else if chunks.send_timeout(bytes.into(), RESPONSE_TIMEOUT).await.is_err() {
+            return Ok(());
+        }
+        if exchange.is_closed() {
+            break;
+        }
         bytes = cursor.advance().await;
     }
+
+    // A client that has closed only its sending side still reads.
+    drop(chunks);
+    exchange.flush().await;
     Ok(())
 }

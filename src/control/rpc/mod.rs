@@ -2,7 +2,7 @@
 //!
 //! It is served on the socket of `[unix_http_server]` and on the port of `[inet_http_server]`, each
 //! with its password. The daemon's own socket has it too, for the clients that have all rights
-//! there. Both builds use this server, which answers one request on each connection.
+//! there. The server answers one request on each connection.
 //!
 //! | Request | Response |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | `GET /` | A pointer to `woodward web` |
 
 mod client;
+mod exchange;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
 pub(super) mod logs;
@@ -24,26 +25,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
-use http::StatusCode;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::server::admission::{REQUEST_TIMEOUT, take_tickets};
 use crate::import::Asked;
 use crate::import::direct::asked_here;
+use crate::net::Stream;
 use crate::plan::supervisord::{DropIn, Login, Port, Socket};
 use crate::runtime::{Handle, Who};
-use crate::util::input::limits::{RPC_REQUEST, SMALL_REQUEST};
+use crate::util::input::limits::RPC_REQUEST;
 use crate::util::task::spawn;
 pub(super) use client::authorization;
 pub(crate) use client::{Address, call, log_in};
+use exchange::Exchange;
 use methods::Call;
 
-/// The time that a client has for receiving a response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
@@ -68,11 +72,6 @@ impl From<RpcFault> for Value {
     }
 }
 
-/// A connection of either kind.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
 /// The interface as one socket or port offers it.
 pub(super) struct Server {
     handle: Handle,
@@ -85,50 +84,28 @@ pub(super) struct Server {
     pub is_public: bool,
 }
 
-/// The parts of a request's head that matter.
-struct Head {
-    length: usize,
-    method: String,
-    path: String,
-    has_query: bool,
-    credentials: Option<(String, String)>,
-    body_length: Option<usize>,
-    expects_continue: bool,
+/// Returns the username and the password in the value of an `Authorization` header.
+fn credentials(authorization: &[u8]) -> Option<(String, String)> {
+    let (scheme, encoded) = str::from_utf8(authorization).ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let text = String::from_utf8(Base64::decode_vec(encoded.trim()).ok()?).ok()?;
+    let (username, password) = text.split_once(':')?;
+    Some((username.to_owned(), password.to_owned()))
 }
 
-impl Head {
-    /// Returns `Ok(None)` if the head is incomplete.
-    fn parse(bytes: &[u8]) -> Result<Option<Head>, httparse::Error> {
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut request = httparse::Request::new(&mut headers);
-        let httparse::Status::Complete(length) = request.parse(bytes)? else { return Ok(None) };
-
-        let header = |name: &str| {
-            let found =
-                request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-            std::str::from_utf8(found.value).ok()
-        };
-        let credentials = header("authorization").and_then(|value| {
-            let (_, encoded) =
-                value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-            let text = String::from_utf8(Base64::decode_vec(encoded.trim()).ok()?).ok()?;
-            text.split_once(':')
-                .map(|(username, password)| (username.to_owned(), password.to_owned()))
-        });
-
-        let target = request.path.unwrap_or_default();
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-
-        Ok(Some(Head {
-            length,
-            method: request.method.unwrap_or_default().to_owned(),
-            path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
-            has_query: !query.is_empty(),
-            credentials,
-            body_length: header("content-length").and_then(|value| value.trim().parse().ok()),
-            expects_continue: header("expect").is_some(),
-        }))
+/// Returns the `Authorization` header of a complete head that no server has read yet.
+fn peeked_authorization(head: &[u8]) -> Option<&[u8]> {
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut request = httparse::Request::new(&mut headers);
+    if request.parse(head).ok()?.is_partial() {
+        return None;
     }
+
+    let mut headers = request.headers.iter();
+    Some(headers.find(|header| header.name.eq_ignore_ascii_case("authorization"))?.value)
 }
 
 /// Listens on the port of `[inet_http_server]`.
@@ -200,94 +177,76 @@ impl Server {
 
     /// Returns whether the request with this head has the password.
     pub(super) fn is_logged_in(&self, head: &[u8]) -> bool {
-        Head::parse(head).ok().flatten().is_some_and(|head| self.admits(&head))
+        self.admits(peeked_authorization(head))
     }
 
-    fn admits(&self, head: &Head) -> bool {
-        self.login.as_ref().is_none_or(|login| {
-            head.credentials
-                .as_ref()
-                .is_some_and(|(username, password)| login.admits(username, password))
-        })
+    fn admits(&self, authorization: Option<&[u8]>) -> bool {
+        let Some(login) = &self.login else { return true };
+        let given = authorization.and_then(credentials);
+        given.is_some_and(|(username, password)| login.admits(&username, &password))
     }
 
     /// Answers one request. `client` is the name or the address under which its commands are
     /// recorded. A client that `is_limited` cannot stop the daemon's other trees.
-    pub(super) async fn serve(
-        &self,
-        mut stream: Box<dyn Stream>,
-        client: String,
-        is_limited: bool,
-    ) {
+    pub(super) async fn serve(&self, stream: Box<dyn Stream>, client: String, is_limited: bool) {
         let who = Who { by: format!("{client} through XML-RPC"), text: None };
         let call = Call { server: self, who, is_limited, shuts_down: false };
-        let result = match timeout(REQUEST_TIMEOUT, self.read_request(&mut *stream)).await {
-            Ok(Ok((head, body))) => self.answer(&mut *stream, &head, &body, call).await,
+
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let mut exchange = Exchange::over(stream);
+        let request = match timeout_at(deadline, exchange.request()).await {
+            Ok(Some(request)) => request,
+            Ok(None) => return exchange.linger().await,
+            Err(_) => return,
+        };
+        let result = match timeout_at(deadline, self.read_body(request)).await {
+            Ok(Ok((head, body))) => self.answer(&mut exchange, &head, &body, call).await,
             Ok(Err(status)) => Err(status),
             Err(_) => return,
         };
 
         if let Err(status) = result {
-            respond(&mut *stream, status, "text/plain", &format!("{status}\n")).await;
-            // Closing a connection with unread data could discard the response.
-            let _ = stream.shutdown().await;
-            let mut ignored = vec![0; 4096];
-            let drain =
-                async { while stream.read(&mut ignored).await.is_ok_and(|length| length > 0) {} };
-            let _ = timeout(Duration::from_secs(1), drain).await;
+            exchange.respond(status, "text/plain", format!("{status}\n")).await;
+            exchange.linger().await;
         }
     }
 
-    /// Reads the head, and the body of a client that has the password.
-    async fn read_request(&self, stream: &mut dyn Stream) -> Result<(Head, Vec<u8>), StatusCode> {
-        let mut bytes = Vec::with_capacity(1024);
-        let head = loop {
-            let visible = &bytes[..bytes.len().min(SMALL_REQUEST.max)];
-            match Head::parse(visible).map_err(|_| StatusCode::BAD_REQUEST)? {
-                Some(head) => break head,
-                None if bytes.len() >= SMALL_REQUEST.max => {
-                    return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
-                }
-                None => read_more(stream, &mut bytes).await?,
-            }
-        };
-
-        if !self.admits(&head) {
+    /// Reads the body of a client that has the password.
+    async fn read_body(&self, request: Request<Incoming>) -> Result<(Parts, Bytes), StatusCode> {
+        let (head, body) = request.into_parts();
+        if !self.admits(head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes)) {
             return Err(StatusCode::UNAUTHORIZED);
         }
-        let length = if head.method == "POST" {
-            head.body_length.ok_or(StatusCode::LENGTH_REQUIRED)?
-        } else {
-            0
-        };
-        RPC_REQUEST.check(length).map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?;
-        if head.expects_continue {
-            send(stream, b"HTTP/1.1 100 Continue\r\n\r\n").await;
+        if head.method != Method::POST {
+            return Ok((head, Bytes::new()));
         }
 
-        let mut body = bytes.split_off(head.length);
-        while body.len() < length {
-            read_more(stream, &mut body).await?;
-        }
-        body.truncate(length);
-        Ok((head, body))
+        let length = match body.size_hint().exact() {
+            Some(length) if head.headers.contains_key(header::CONTENT_LENGTH) => length,
+            _ => return Err(StatusCode::LENGTH_REQUIRED),
+        };
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        RPC_REQUEST.check(length).map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?;
+        let body = body.collect().await.map_err(|_| StatusCode::BAD_REQUEST)?;
+        Ok((head, body.to_bytes()))
     }
 
     async fn answer(
         &self,
-        stream: &mut dyn Stream,
-        head: &Head,
+        exchange: &mut Exchange,
+        head: &Parts,
         body: &[u8],
         mut call: Call<'_>,
     ) -> Result<(), StatusCode> {
-        let segments: Vec<&str> = head.path.trim_matches('/').split('/').collect();
+        let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
+        let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
 
         match (head.method.as_str(), segments.as_slice()) {
             ("POST", ["RPC2"]) => {
                 let (method, arguments) = xml::read_call(&String::from_utf8_lossy(body))
                     .ok_or(StatusCode::BAD_REQUEST)?;
                 let result = call.run(&method, &arguments).await;
-                respond(stream, StatusCode::OK, "text/xml", &xml::write_response(result)).await;
+                exchange.respond(StatusCode::OK, "text/xml", xml::write_response(result)).await;
 
                 // A daemon without running programs exits at once, so the response has to come
                 // first.
@@ -297,46 +256,19 @@ impl Server {
             }
             ("GET", ["logtail", name, channel @ ..]) => {
                 let file = call.log_file(name, channel.first().unwrap_or(&"stdout")).await;
-                logs::follow(stream, file.ok().flatten()).await?
+                logs::follow(exchange, file.ok().flatten()).await?
             }
-            ("GET", ["mainlogtail"]) => logs::follow(stream, self.options.log_file.clone()).await?,
+            ("GET", ["mainlogtail"]) => {
+                logs::follow(exchange, self.options.log_file.clone()).await?
+            }
             // A query is an action of supervisord's web page, which must not seem to have
             // succeeded.
-            ("GET", ["" | "index.html"]) if !head.has_query => {
-                respond(stream, StatusCode::OK, "text/plain", HOME_PAGE).await
-            }
-            ("HEAD", ["" | "index.html"]) => {
-                respond(stream, StatusCode::OK, "text/plain", "").await
+            ("GET" | "HEAD", ["" | "index.html"]) if head.uri.query().is_none_or(str::is_empty) => {
+                exchange.respond(StatusCode::OK, "text/plain", HOME_PAGE.to_owned()).await
             }
             (_, ["RPC2"]) => return Err(StatusCode::METHOD_NOT_ALLOWED),
-            _ => respond(stream, StatusCode::NOT_FOUND, "text/plain", HOME_PAGE).await,
+            _ => exchange.respond(StatusCode::NOT_FOUND, "text/plain", HOME_PAGE.to_owned()).await,
         }
         Ok(())
     }
-}
-
-async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> Result<(), StatusCode> {
-    bytes.reserve(1024);
-    match stream.read_buf(bytes).await {
-        Ok(0) | Err(_) => Err(StatusCode::BAD_REQUEST),
-        Ok(_) => Ok(()),
-    }
-}
-
-/// Returns false if the client has disconnected or does not read.
-async fn send(stream: &mut dyn Stream, bytes: &[u8]) -> bool {
-    matches!(timeout(RESPONSE_TIMEOUT, stream.write_all(bytes)).await, Ok(Ok(())))
-}
-
-async fn respond(stream: &mut dyn Stream, status: StatusCode, content_type: &str, body: &str) {
-    let challenge = if status == StatusCode::UNAUTHORIZED {
-        "WWW-Authenticate: Basic realm=\"default\"\r\n"
-    } else {
-        ""
-    };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n{challenge}Connection: close\r\n\r\n",
-        body.len()
-    );
-    send(stream, (head + body).as_bytes()).await;
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{MsgFlags, recv};
 use nix::unistd::geteuid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::Interest;
 use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -23,8 +23,9 @@ use super::{Access, Peer, ServerConfig, problem_response, run_blocking};
 use crate::control::bind::Listener;
 use crate::control::message::ApiError;
 use crate::control::rpc;
+use crate::net::server::{one_request, serve};
 use crate::runtime::Handle;
-use crate::util::input::limits::SMALL_REQUEST;
+use crate::util::input::limits::RPC_HEADERS;
 use crate::util::quota::{Quota, Ticket, descriptor_limit};
 use crate::util::report::Code;
 use crate::util::task::{boxed, spawn};
@@ -191,7 +192,7 @@ async fn examine(
             Some(Connection { stream, peer, tickets })
         }
         Err(problem) => {
-            refuse(stream, &problem).await;
+            refuse(stream, problem).await;
             None
         }
     }
@@ -199,7 +200,7 @@ async fn examine(
 
 /// Returns the beginning of a request once it contains `end` or cannot grow, and leaves it unread.
 async fn peek_until(stream: &UnixStream, end: &str) -> std::io::Result<Vec<u8>> {
-    let mut head = vec![0; SMALL_REQUEST.max];
+    let mut head = vec![0; RPC_HEADERS.max];
     loop {
         let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
         let peeked = stream.try_io(Interest::READABLE, || {
@@ -240,38 +241,13 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
             "cannot accept the request: too many connections are open",
         )
         .hint("stop the clients that keep connections to woodward open, or raise its limit on open files");
-        refuse(stream, &problem).await;
+        refuse(stream, problem).await;
         drop(ticket);
     });
 }
 
 /// Answers the client's request with `problem`, and closes the connection.
-async fn refuse(mut stream: UnixStream, problem: &ApiError) {
-    let body = serde_json::to_string(problem).unwrap_or_default() + "\n";
-    let response = format!(
-        "HTTP/1.1 {}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
-        problem_response(problem).status(),
-        body.len()
-    );
-
-    // An HTTP client does not accept a response before it has sent its request.
-    let exchange = async {
-        read_head(&mut stream).await?;
-        stream.write_all(response.as_bytes()).await
-    };
-    let _ = timeout(REFUSAL_TIMEOUT, exchange).await;
-}
-
-/// Reads until the headers end, the client stops sending, or the request is too large for the small
-/// build.
-pub(in crate::control) async fn read_head(stream: &mut UnixStream) -> std::io::Result<Vec<u8>> {
-    let mut head = Vec::with_capacity(1024);
-    while memchr::memmem::find(&head, b"\r\n\r\n").is_none()
-        && SMALL_REQUEST.check(head.len()).is_ok()
-    {
-        if stream.read_buf(&mut head).await? == 0 {
-            break;
-        }
-    }
-    Ok(head)
+async fn refuse(stream: UnixStream, problem: ApiError) {
+    let answer = move |_| std::future::ready(problem_response(&problem));
+    let _ = timeout(REFUSAL_TIMEOUT, serve(stream, &one_request(), answer)).await;
 }

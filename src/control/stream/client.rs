@@ -10,6 +10,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use woodward_engine::Time;
@@ -20,6 +22,7 @@ use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
 use crate::control::client::with_requester;
 use crate::control::message::ApiError;
 use crate::control::places::check_listener;
+use crate::net::client::exchange;
 use crate::os::channels::terminal::WindowSize;
 use crate::os::clock;
 use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
@@ -234,27 +237,9 @@ impl Connection {
         self.stream.set_read_timeout(Some(within))?;
         let path: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let uri = format!("/v1/{verb}?path={path}");
-        let uri = with_requester(&uri).unwrap_or(uri);
-        let head = format!(
-            "POST {uri} HTTP/1.1\r\nhost: woodward\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n"
-        );
-        self.stream.write_all(head.as_bytes())?;
-
-        let end = loop {
-            match memchr::memmem::find(&self.received, b"\r\n\r\n") {
-                Some(end) => break end + 4,
-                None => self.receive_response()?,
-            }
-        };
-        let is_upgraded = self.received.starts_with(b"HTTP/1.1 101 ");
-        self.received.drain(..end);
-        if !is_upgraded {
-            loop {
-                match serde_json::from_slice(&self.received) {
-                    Err(error) if error.is_eof() => self.receive_response()?,
-                    problem => return Ok(Err(problem?)),
-                }
-            }
+        let response = self.upgrade(with_requester(&uri).unwrap_or(uri), within)?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(Err(serde_json::from_slice(response.body())?));
         }
 
         self.stream.write_all(&request.encode())?;
@@ -271,11 +256,21 @@ impl Connection {
         }
     }
 
-    fn receive_response(&mut self) -> io::Result<()> {
-        if self.received.len() > MAX_RESPONSE {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        self.receive()
+    /// Asks for the upgrade. The daemon sends no frame before it has the request, so hyper cannot
+    /// have read one.
+    fn upgrade(&self, uri: String, within: Duration) -> io::Result<Response<Bytes>> {
+        let request = Request::post(uri)
+            .header(header::HOST, "woodward")
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, PROTOCOL)
+            .body(Bytes::new())
+            .map_err(io::Error::other)?;
+
+        self.stream.set_nonblocking(true)?;
+        let register = || tokio::net::UnixStream::from_std(self.stream.try_clone()?);
+        let response = exchange(register, request, MAX_RESPONSE, Some(within))?;
+        self.stream.set_nonblocking(false)?;
+        Ok(response)
     }
 
     fn receive(&mut self) -> io::Result<()> {

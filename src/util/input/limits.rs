@@ -52,8 +52,8 @@ pub(crate) const CREDENTIALS_SIZE: Limit = Limit::bytes("credentials size", MIB)
 pub(crate) const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
 /// Errors that are collected before a reader gives up.
 pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
-/// The request line and headers in the small build, and of a client that is refused.
-pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size", 8 * KIB);
+/// The request line and headers of an XML-RPC request.
+pub(crate) const RPC_HEADERS: Limit = Limit::bytes("XML-RPC header size", 8 * KIB);
 /// The body of an XML-RPC request.
 pub(crate) const RPC_REQUEST: Limit = Limit::bytes("XML-RPC request size", MIB);
 /// The part of a log that one XML-RPC call reads, and the results of one `system.multicall`
@@ -171,7 +171,7 @@ mod tests {
             CREDENTIALS_SIZE,
             RAW_LINE,
             ERRORS,
-            SMALL_REQUEST,
+            RPC_HEADERS,
             RPC_REQUEST,
             RPC_RESPONSE,
             RECORDING_SIZE,

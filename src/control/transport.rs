@@ -1,4 +1,4 @@
-//! Sends requests with hyper.
+//! The client's side of a connection to the control socket.
 
 use bytes::Bytes;
 use http::{Method, Response, Uri};
@@ -6,9 +6,17 @@ use http_body_util::BodyExt;
 pub use hyper::body::Incoming;
 use tokio::net::UnixStream;
 
-use super::TransportError;
 use crate::control::params::KEEP_WAITING;
-use crate::net::http::DaemonConnection;
+use crate::net::client::DaemonConnection;
+
+/// Why an exchange failed.
+#[derive(Debug, PartialEq)]
+pub enum TransportError {
+    /// The connection was closed before the response was complete.
+    Disconnected,
+    /// The response is not valid HTTP.
+    Invalid(String),
+}
 
 /// A connection to a daemon. A response can still be read after the connection is dropped.
 pub struct Connection(DaemonConnection);
