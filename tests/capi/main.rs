@@ -46,7 +46,7 @@ fn the_packaged_library_finds_its_packaged_keeper() {
 }
 
 #[test]
-fn the_library_does_not_depend_on_the_terminal_ui_mail_tls_or_the_web_console() {
+fn the_library_does_not_depend_on_clap_the_terminal_ui_mail_tls_or_the_web_console() {
     let tree = Command::new(env!("CARGO"))
         .args([
             "tree",
@@ -65,7 +65,7 @@ fn the_library_does_not_depend_on_the_terminal_ui_mail_tls_or_the_web_console() 
     let tree = String::from_utf8_lossy(&tree.stdout);
     let has = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
     assert!(has("woodward-keeper"), "{tree}");
-    for name in ["ratatui", "crossterm", "lettre", "rustls", "ring", "argon2"] {
+    for name in ["clap", "ratatui", "crossterm", "lettre", "rustls", "ring", "argon2"] {
         assert!(!has(name), "libwoodward depends on {name}");
     }
 }
