@@ -358,7 +358,8 @@ mod tests {
 
     #[test]
     fn without_a_path_the_most_urgent_child_is_explained() {
-        let row = |path: &str, state| Row { state, restarts: 1, ..offline::blank(path) };
+        let row =
+            |path: &str, state| Row { state, restarts: 1, ..crate::record::view::blank(path) };
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
         let about = |rows: &[Row], facts: &[FactLine]| {

@@ -23,7 +23,6 @@ use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::view::Kind;
-pub(crate) use crate::record::view::blank;
 #[cfg(feature = "full")]
 use crate::runtime::status::last_rows;
 pub(crate) use errors::*;

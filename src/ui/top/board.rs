@@ -418,7 +418,7 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::offline::blank;
+    use crate::record::view::blank;
 
     fn board() -> Board {
         let child = |path: &str, kind, cpu| ChildRow {

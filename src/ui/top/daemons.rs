@@ -220,8 +220,8 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
-    use crate::control::offline::blank;
     use crate::control::places::Host;
+    use crate::record::view::blank;
 
     #[test]
     fn a_hung_daemon_does_not_delay_the_others() {

@@ -365,10 +365,10 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::*;
-    use crate::control::offline::blank;
     use crate::record::analysis::condition::{ProblemKind, RowCondition, RowFault};
     use crate::record::analysis::problems::OpenProblem;
     use crate::record::state::ChildState;
+    use crate::record::view::blank;
 
     #[test]
     fn unknown_cpu_usage_sums_to_zero() {
