@@ -7,7 +7,6 @@ use crate::import::supervisord::direct::{Group, Process};
 use crate::os::clock;
 use crate::plan::supervisord::with_program_names;
 use crate::record::events::typed::ProgramError;
-use crate::record::format::from_rfc3339;
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::State;
 use crate::util::sort::StableSort;
@@ -65,7 +64,7 @@ pub(crate) fn full_name(group: &str, process: &str) -> String {
 
 /// Returns the milliseconds since a service entered its state.
 pub(crate) fn age(row: &ChildState) -> u64 {
-    from_rfc3339(&row.since).map_or(0, |since| clock::wall().saturating_sub(since))
+    row.since.map_or(0, |since| clock::wall().saturating_sub(since.0))
 }
 
 fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
@@ -121,7 +120,7 @@ pub(crate) fn description(info: &Info<'_>) -> String {
             format!("pid {}, uptime {days}{hours}:{minutes:02}:{seconds:02}", info.pid())
         }
         "STOPPED" if row.generation == 0 => "Not started".to_owned(),
-        "STOPPED" | "EXITED" => local_time(from_rfc3339(&row.since).unwrap_or(0)),
+        "STOPPED" | "EXITED" => local_time(row.since.unwrap_or_default().0),
         "BACKOFF" | "FATAL" => match row.cause().map(Cause::innermost) {
             Some(Cause::ExitedBeforeReady { .. }) => {
                 "Exited too quickly (process log may have details)".to_owned()

@@ -224,9 +224,10 @@ fn announce_wait(handle: &Handle, os: &Os, init: bool, is_drop_in: bool) -> bool
 
 /// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
 fn stopping_services(handle: &Handle, only_names: bool) -> String {
-    let view = handle.view();
+    let view = handle.states();
     let rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
-    let paths = rows.map(|row| row.path.as_str());
+    let rows: Vec<_> = rows.collect();
+    let paths = rows.iter().map(|row| row.path.as_str());
     let names: Vec<&str> =
         paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
     list_first(&names, 3)

@@ -4,6 +4,8 @@ use std::hash::{BuildHasher, RandomState};
 
 use serde::{Deserialize, Serialize};
 
+use crate::util::values::timestamps::Timestamp;
+
 /// Returns a random ID for a wait, which is short enough to type.
 pub(crate) fn new_id() -> String {
     format!("{:08x}", RandomState::new().hash_one(0_u8) >> 32)
@@ -25,10 +27,10 @@ pub(crate) struct OpenWait {
     /// A description such as `the restart of site/camera by ana`.
     pub operation: String,
     pub state: WaitState,
-    /// When the operation was requested, as an RFC 3339 timestamp.
-    pub since: String,
+    /// When the operation was requested.
+    pub since: Timestamp,
     /// When the last of its services stops delaying it.
-    pub until: Option<String>,
+    pub until: Option<Timestamp>,
     pub services: Vec<AwaitedService>,
     pub can_cancel: bool,
     /// Why a cancelled operation did not take place.
@@ -85,8 +87,8 @@ pub(crate) struct AwaitedService {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     pub reason: WaitReason,
-    /// When its `max` expires, as an RFC 3339 timestamp.
-    pub until: String,
+    /// When its `max` expires.
+    pub until: Timestamp,
 }
 
 impl AwaitedService {

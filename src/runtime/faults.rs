@@ -32,7 +32,8 @@ use crate::record::Record;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
 use crate::record::format::span;
-use crate::record::view::{Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::State;
 use crate::util::atomic_file;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -213,7 +214,7 @@ impl Faults {
 
     /// Injects a fault. `row` is the target's current status. It must be called inside a tokio
     /// runtime.
-    pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
+    pub fn inject(&self, fault: &Fault, row: Option<&ChildState>) -> Result<Done, FaultError> {
         self.check_allowed()?;
         let name = fault.kind.name();
         let path = &fault.path;

@@ -239,19 +239,16 @@ type ConditionByPath =
 type RootByPath = std::collections::HashMap<String, crate::record::state::RootCause>;
 
 impl Handle {
-    /// Returns the latest published view, without waiting.
+    /// Returns the latest published view as `embed` shows it, without waiting. Its timestamps are
+    /// corrected if the wall clock has been changed since it was published.
     pub fn view(&self) -> Arc<View> {
-        self.corrected(self.view.load().view())
-    }
-
-    /// Corrects the timestamps of a view if the wall clock has been changed since it was published.
-    fn corrected(&self, view: Arc<View>) -> Arc<View> {
+        let view = self.view.load();
         match self.clock_jump() {
             Some(by) if view.version > 0 => {
                 self.inbox.request_turn();
-                Arc::new(view.set_forward(by))
+                Arc::new(view.view_set_forward(by))
             }
-            _ => view,
+            _ => view.view(),
         }
     }
 

@@ -7,9 +7,11 @@ use crate::control::message::{Run, Shown};
 use crate::record::Line;
 use crate::record::analysis::condition::{Condition, Status};
 use crate::record::format::{self, leaf};
-use crate::record::view::{Kind, Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::{Kind, State};
 use crate::util::values::durations::compact;
 use crate::util::values::shell_quote;
+use crate::util::values::timestamps::Timestamp;
 
 /// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +72,7 @@ pub fn format_detail(
     }
     if let Some(schedule) = row.schedule() {
         key("schedule", schedule);
-        if let Some(due) = row.next.as_deref().and_then(format::from_rfc3339) {
+        if let Some(Timestamp(due)) = row.next {
             key("next run", &format::stamp(due, (context.zone)(due)));
         }
     }
@@ -107,14 +109,14 @@ pub fn format_detail(
 /// `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
 fn format_heading(status: Status<'_>, context: RenderContext) -> String {
     let row = status.row;
-    let since = format::from_rfc3339(&row.since).unwrap_or(context.now);
+    let since = row.since.map_or(context.now, |since| since.0);
     let time = compact(context.now.saturating_sub(since));
     let reason = page::reason(row, context.now, (context.zone)(context.now));
     let text = match row.state {
         State::Up | State::Done if row.schedule().is_some() => reason,
         State::Up => append_reason(format!("up for {time}"), &reason),
         State::Done => append_reason(format!("done, {time} ago"), &reason),
-        State::Stopped if row.since.is_empty() => append_reason("stopped".to_owned(), &reason),
+        State::Stopped if row.since.is_none() => append_reason("stopped".to_owned(), &reason),
         State::Stopped => append_reason(format!("stopped for {time}"), &reason),
         State::Waiting | State::Starting | State::Backoff | State::Stopping | State::Parked => {
             format!("{reason}; for {time}")
@@ -175,7 +177,7 @@ fn format_runs(runs: &[Run], context: RenderContext) -> String {
 
 /// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the
 /// child.
-fn format_log_lines(row: &Row, lines: &[Line], context: RenderContext) -> String {
+fn format_log_lines(row: &ChildState, lines: &[Line], context: RenderContext) -> String {
     if lines.is_empty() {
         return String::new();
     }
@@ -193,7 +195,7 @@ fn format_log_lines(row: &Row, lines: &[Line], context: RenderContext) -> String
 mod tests {
     use super::*;
     use crate::control::message::Memory;
-    use crate::record::view::{Failure, Health};
+    use crate::record::view::{Failure, Health, Row};
     use crate::ui::style::WIDTH;
 
     const NOW: u64 = 1_795_230_800_000;
@@ -216,7 +218,7 @@ mod tests {
 
         Shown {
             path: "acs/manager".to_owned(),
-            rows: vec![Row {
+            rows: vec![ChildState::from_row(Row {
                 path: "acs/manager".to_owned(),
                 kind: Kind::Service,
                 state: State::Starting,
@@ -248,7 +250,7 @@ mod tests {
                     }
                     .into(),
                 ),
-            }],
+            })],
             description: Some("The ACS manager".to_owned()),
             command: ["maciManagerJ", "-n", "a b"].map(str::to_owned).to_vec(),
             memory: Some(Memory { bytes: 12_900_000, group: true }),
@@ -274,7 +276,7 @@ mod tests {
         let context =
             RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
-        let row = &crate::record::state::samples::typed(shown.rows[0].clone());
+        let row = &crate::record::state::samples::typed(shown.rows[0].to_row());
         let verdict = &crate::record::analysis::condition::RowCondition::new(
             Condition::Starting,
             "It is starting.",

@@ -1,8 +1,9 @@
 //! Renders the operations that wait for busy services.
 
 use crate::os::clock;
-use crate::record::format::{self, from_rfc3339, printable};
+use crate::record::format::{self, printable};
 use crate::record::waits::OpenWait;
+use crate::util::values::timestamps::Timestamp;
 
 /// The most services that are named for one operation.
 const MAX_NAMED: usize = 10;
@@ -10,10 +11,10 @@ const MAX_NAMED: usize = 10;
 /// Returns the lines that say what an operation waits for, and how to end the wait. `suffix` is
 /// appended to each command, as in ` -H dv01`.
 pub(crate) fn describe(wait: &OpenWait, suffix: &str) -> String {
-    let mut lines = vec![format!("waiting since {}: {}", local_time(&wait.since), wait.operation)];
+    let mut lines = vec![format!("waiting since {}: {}", local_time(wait.since), wait.operation)];
 
     for service in wait.services.iter().take(MAX_NAMED) {
-        let until = local_time(&service.until);
+        let until = local_time(service.until);
         lines.push(format!(
             "  {} is {} (waits until {until} at the latest)",
             service.name(),
@@ -33,8 +34,7 @@ pub(crate) fn describe(wait: &OpenWait, suffix: &str) -> String {
 }
 
 /// Returns the local time of a timestamp, with the day unless that is today.
-fn local_time(timestamp: &str) -> String {
-    let Some(at) = from_rfc3339(timestamp) else { return timestamp.to_owned() };
+fn local_time(Timestamp(at): Timestamp) -> String {
     let zone = clock::zone(at);
     let day = format::day(at, zone);
     let time = format::clock(at, zone);

@@ -17,11 +17,12 @@ use crate::os::clock;
 use crate::record::analysis::condition::{Condition, Report};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
-use crate::record::format::{is_within, rfc3339};
-use crate::record::state::ChildState;
-use crate::record::view::{Kind, Row, State, blank};
+use crate::record::format::is_within;
+use crate::record::state::{ChildState, Wanted};
+use crate::record::view::{Kind, State};
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
+use crate::util::values::timestamps::Timestamp;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);
@@ -160,7 +161,7 @@ impl AbsentTrees {
                 && report.condition() == Condition::Unknown
                 && let Some(root) = report.rows.first_mut()
             {
-                root.since = rfc3339(at);
+                root.since = Some(Timestamp(at));
             }
             all.extend(report);
         }
@@ -189,22 +190,29 @@ impl Tree {
         let now = clock::wall();
         let mut rows = self.rows.clone();
         if rows.is_empty() {
-            rows.push(ChildState::new(Row {
-                kind: Kind::Supervisor,
-                since: rfc3339(now),
-                ..blank(id)
-            }));
+            let root = ChildState::new(id, Kind::Supervisor, State::Stopped);
+            rows.push(ChildState { since: Some(Timestamp(now)), ..root });
         }
         let Some(end) = &self.end else { return Report::of(rows, now).into_unknown() };
         for row in
             rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked))
         {
-            row.state = State::Stopped;
-            row.since = rfc3339(end.at);
-            row.pid = None;
-            row.next = None;
-            row.health = None;
-            *row = ChildState::new(Row { reason: None, ..row.row.clone() });
+            *row = ChildState {
+                state: State::Stopped,
+                since: Some(Timestamp(end.at)),
+                pid: None,
+                next: None,
+                health: None,
+                reason: None,
+                wanted: Wanted::without_cause(row.kind, State::Stopped, row.manual),
+                cause: None,
+                job: None,
+                delayed: None,
+                is_busy: false,
+                protection: None,
+                is_outdated: false,
+                ..row.clone()
+            };
         }
         rows[0].set_cause(end.tree_failure());
         Report::of(rows, now)

@@ -9,7 +9,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::ApiError;
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
-use crate::record::view::Row;
+use crate::record::state::ChildState;
 use crate::util::report::{Code, Failure};
 
 /// Makes `*` match only within one component of a path.
@@ -153,7 +153,7 @@ pub(in crate::cli) fn suggest_replicas(
         return problem;
     }
 
-    let mut rows: Vec<Row> = Vec::new();
+    let mut rows: Vec<ChildState> = Vec::new();
     for endpoint in client.endpoints() {
         rows.extend(client.call(endpoint, routes::rows("")).unwrap_or_default());
     }

@@ -16,7 +16,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
 use crate::record::format;
 use crate::record::state::ChildState;
-use crate::record::view::{Kind, Row, State};
+use crate::record::view::{Kind, State};
 use crate::ui::svg;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
@@ -196,7 +196,7 @@ fn worst_problem(report: &Report, list: &ProblemList) -> Option<Subject> {
 /// trouble, the latest failure, restart or manual stop, or the tree itself.
 fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     let Report { rows, conditions, .. } = report;
-    let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
+    let urgent = |row: &ChildState| match (conditions.get(row).condition, row.state) {
         // The cause is the service, not the running supervisor above it or the sibling that waits
         // for it.
         (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
@@ -209,7 +209,7 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     };
     let needs = |row: &ChildState| Subject {
         urgency: urgent(row),
-        at: format::from_rfc3339(&row.since).unwrap_or(0),
+        at: row.since.unwrap_or_default().0,
         path: row.path.clone(),
     };
 
@@ -355,6 +355,7 @@ fn rows_under_hold(last: &offline::LastKnown, path: &str) -> Option<Vec<ChildSta
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::view::Row;
 
     #[test]
     fn without_a_path_the_most_urgent_child_is_explained() {

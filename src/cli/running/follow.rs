@@ -14,7 +14,8 @@ use crate::plan::diff::Effect;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Marks, Notice};
 use crate::record::format::printable;
-use crate::record::view::{Kind, Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::{Kind, State};
 use crate::runtime::apply::{Forecast, PathForecast, Waits, What};
 use crate::runtime::plans::values::ChangedValue;
 use crate::runtime::verdict::waiting::describe;
@@ -470,7 +471,7 @@ fn final_summary(
         .into_iter()
         .flat_map(|it| pending_changes(client, endpoint, it))
         .map(|line| line + "\n");
-    let down: Vec<&Row> =
+    let down: Vec<&ChildState> =
         rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
     let is_unchanged = forecast.is_some_and(|forecast| !forecast.paths.iter().any(is_affected));

@@ -23,7 +23,7 @@ use crate::record::analysis::problems::ProblemList;
 use crate::record::analysis::why::Why;
 use crate::record::events::fact::FactLine;
 use crate::record::output::stores::Store;
-use crate::record::view::Row;
+use crate::record::state::ChildState;
 use crate::record::waits::OpenWait;
 use crate::runtime::changes::RevisionEntry;
 use crate::runtime::changes::changed_code::ChangedCode;
@@ -155,7 +155,7 @@ pub(crate) fn status(top: &str) -> Route<Report> {
 }
 
 /// The status without its conditions.
-pub(crate) fn rows(top: &str) -> Route<Vec<Row>> {
+pub(crate) fn rows(top: &str) -> Route<Vec<ChildState>> {
     status(top).read_as()
 }
 

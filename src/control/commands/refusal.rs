@@ -7,7 +7,7 @@ use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Row, State};
+use crate::record::view::State;
 use crate::runtime::verdict::waiting::describe;
 use crate::util::report::Code;
 
@@ -112,7 +112,7 @@ pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<ApiError> {
     )
 }
 
-pub(super) fn is_running(row: &Row) -> bool {
+pub(super) fn is_running(row: &ChildState) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
 
@@ -128,7 +128,7 @@ fn nearest_held<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState
 }
 
 /// Returns a direct or indirect dependency of `row` that will not come up without an operator.
-fn stuck_dependency(row: &Row, rows: &[ChildState]) -> Option<ChildState> {
+fn stuck_dependency(row: &ChildState, rows: &[ChildState]) -> Option<ChildState> {
     let above = parent(&row.path)?;
     let roots = Roots::new(rows);
 

@@ -25,6 +25,7 @@ use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::view::Kind;
 #[cfg(feature = "full")]
 use crate::runtime::status::last_rows;
+use crate::util::values::timestamps::Timestamp;
 pub(crate) use errors::*;
 pub(crate) use reading::*;
 #[cfg(feature = "full")]
@@ -154,7 +155,7 @@ impl LastKnown {
 
         // The tree has been unsupervised since some time after its last event.
         if let Some(root) = report.rows.first_mut() {
-            root.since = format::rfc3339(self.last_seen);
+            root.since = Some(Timestamp(self.last_seen));
         }
         report.into_unknown()
     }

@@ -8,8 +8,9 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{CauseAndIntent, EventData};
 use crate::record::format;
 use crate::record::state::last_rows::{LastRow, LastRows};
-use crate::record::state::{Cause, ChildState, Wanted};
-use crate::record::view::{Held, Kind, State, blank};
+use crate::record::state::{Cause, ChildState, Hold, Wanted};
+use crate::record::view::{Kind, State};
+use crate::util::values::timestamps::Timestamp;
 
 /// Builds a status row by replaying events.
 pub(crate) struct RowBuilder {
@@ -137,12 +138,11 @@ fn mark_waiting_followers(rows: &mut HashMap<&str, RowBuilder>) {
 impl RowBuilder {
     /// Creates a blank row.
     pub fn new(path: &str) -> RowBuilder {
-        RowBuilder { row: ChildState::new(blank(path)), incident: 0, wanted: None }
+        RowBuilder { row: ChildState::blank(path), incident: 0, wanted: None }
     }
 
     fn resume(stored: &LastRow) -> RowBuilder {
-        let mut builder =
-            RowBuilder { row: ChildState::new(stored.row.clone()), incident: 0, wanted: None };
+        let mut builder = RowBuilder { row: stored.row.clone(), incident: 0, wanted: None };
         builder.set_standing(CauseAndIntent {
             cause: stored.cause.clone(),
             wanted: Some(stored.wanted),
@@ -176,8 +176,8 @@ impl RowBuilder {
 
         if let Some((state, next)) = self.follow(fact) {
             self.row.state = state;
-            self.row.since = format::rfc3339(fact.at);
-            self.row.next = next.map(format::rfc3339);
+            self.row.since = Some(Timestamp(fact.at));
+            self.row.next = next.map(Timestamp);
             if !matches!(state, State::Up | State::Starting | State::Stopping) {
                 self.row.pid = None;
             }
@@ -212,8 +212,7 @@ impl RowBuilder {
             EventData::Started { pid, .. } => row.pid = pid,
             EventData::Held { until } => {
                 let who = fact.operator().unwrap_or_default();
-                row.held =
-                    Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });
+                row.held = Some(Hold { by: who.by, text: who.text, until: until.map(Timestamp) });
             }
             EventData::Plain(EventKind::Released) => row.held = None,
             _ => {}

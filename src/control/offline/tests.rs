@@ -166,7 +166,7 @@ fn a_tree_that_is_not_running_has_no_pending_retries() {
         fact(5, "t", "ended"),
     ];
     let last = replay(facts);
-    let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next.as_deref())).collect();
+    let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next)).collect();
     assert_eq!(seen, [(State::Stopped, None), (State::Stopped, None), (State::Parked, None)]);
 }
 

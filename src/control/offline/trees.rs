@@ -41,7 +41,7 @@ impl LastKnown {
             tree.is_placed_by_pacemaker = is_placed_by_pacemaker;
             tree.history.clone_from(&kept.history);
             for row in &mut tree.rows {
-                row.row.restarts += restarts.of(&row.row.path);
+                row.restarts += restarts.of(&row.path);
             }
         }
         trees
@@ -121,7 +121,7 @@ impl LastKnown {
         last.rows.retain(|row| row.pid.is_some() || !row.path.ends_with("#apply"));
         if let Some(cause) = last.cause_of_failure() {
             // A tree that could not be read has no children by which to recognize its root.
-            last.rows[0].row.kind = Kind::Supervisor;
+            last.rows[0].kind = Kind::Supervisor;
             last.rows[0].set_cause(Some(cause));
         }
         last

@@ -216,7 +216,7 @@ impl Call<'_> {
         };
 
         handle.wait_until_view_is_current().await;
-        let is_stopping = handle.view().row(tree).is_some_and(|root| root.state == State::Stopping);
+        let is_stopping = handle.state_of(tree).is_some_and(|root| root.state == State::Stopping);
         if is_stopping || self.shuts_down {
             return Err(SHUTDOWN_STATE.into());
         }

@@ -1,6 +1,6 @@
 //! Events: their kinds and texts, and how they are stored in memory and in the history.
 
-mod codec;
+pub(super) mod codec;
 pub(super) mod event_store;
 pub(crate) mod external;
 pub mod fact;

@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, Wanted};
-use crate::record::view::Row;
+use super::{Cause, ChildState, Wanted};
 
 /// The children of all trees of a daemon at one moment, in the order of `status`.
 #[derive(Serialize, Deserialize)]
@@ -16,7 +15,7 @@ pub(crate) struct LastRows {
 /// As much of a child's record as its events would give.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LastRow {
-    pub row: Row,
+    pub row: ChildState,
     pub cause: Option<Cause>,
     pub wanted: Wanted,
 }

@@ -1,7 +1,7 @@
 //! The typed record of a child: what is wanted, what is actual, and why.
 //!
-//! [`Row`] is part of the public API, so [`ChildState`] contains it. The sentences of the row are
-//! rendered from the record (`text`), and are only for display.
+//! All logic reads [`ChildState`]. Its row (`row`) is built only for JSON and for `embed`. The
+//! sentences in it are rendered from the typed fields (`text`), and are only for display.
 //!
 //! `runtime/status/annotations.rs` derives the cause from the engine's facts, and
 //! `record/analysis/condition/roots.rs` follows causes to their root.
@@ -14,59 +14,60 @@ pub(crate) mod cause_text;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
 pub(crate) mod last_rows;
+mod local;
 mod proof;
+pub(super) mod row;
 #[cfg(test)]
 pub(crate) mod samples;
 mod text;
 
-use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use woodward_engine::Time;
+use woodward_engine::{Exit, Time};
 
-use super::format::from_rfc3339;
-use super::view::{Kind, Row, State};
+use super::view::{HealthRecord, Kind, Limit, State};
 use super::waits::Protection;
 use crate::os::clock;
+use crate::util::values::timestamps::Timestamp;
 pub(crate) use cause::{Cause, RootCause};
+pub(crate) use local::{Local, StoppedFor};
 pub(crate) use proof::Proof;
 
 /// A child that fails sooner than this after it came up has not recovered from its previous
 /// failure.
 pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
 
-/// One supervisor or service. It dereferences to its row, which has the state, generation and
-/// health.
+/// One supervisor or service. The fields up to `manual` are those of its
+/// [`Row`](super::view::Row), which documents them.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ChildState {
-    pub row: Row,
+    pub path: String,
+    pub kind: Kind,
+    pub state: State,
+    pub pid: Option<i32>,
+    pub generation: u64,
+    pub restarts: u32,
+    /// A history or systemd may not know when the child entered its state.
+    pub since: Option<Timestamp>,
+    pub reason: Option<String>,
+    pub held: Option<Hold>,
+    pub next: Option<Timestamp>,
+    pub exit: Option<Exit>,
+    pub strategy: Option<String>,
+    pub order: Option<String>,
+    pub after: Vec<String>,
+    pub limit: Option<Limit>,
+    pub waits_for: Option<String>,
+    pub dropped_lines: u64,
+    pub status_text: Option<String>,
+    pub health: Option<HealthRecord>,
+    pub manual: bool,
+
     pub wanted: Wanted,
     /// What the child is waiting for, or else its last change. A child that is up again still has
     /// the cause of its restart.
     pub cause: Option<Box<Cause>>,
-    /// When the child entered its state, on the monotonic clock. Only its own daemon knows this.
-    pub entered: Option<Time>,
-    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the
-    /// child [works](ChildState::works). Only its own daemon knows this.
-    pub failing_since: Option<Time>,
-    /// What a run of a service must show. Only its own daemon knows this.
-    pub proof: Option<Proof>,
-    /// Whether the dependency that it waits for does not explain its exit. Only its own daemon
-    /// knows this.
-    pub has_failed_by_itself: bool,
-    /// Whether a dependency excuses its last failure, whatever its `cause` says. Only its own
-    /// daemon knows this.
-    pub is_excused: bool,
-    /// Whether an operator has stopped or started what it relies on since it last failed. Only its
-    /// own daemon knows this.
-    pub is_repaired: bool,
-    /// The last change of a child whose `cause` is the dependency that it waits for. Only its own
-    /// daemon knows this.
-    pub earlier_cause: Option<Box<Cause>>,
-    /// Set from its stop for the failure of another service until it is back. Only its own daemon
-    /// knows this.
-    pub stopped_for: Option<Box<StoppedFor>>,
     /// Set for a scheduled job that is idle or running.
     pub job: Option<Box<JobState>>,
     /// The planned operation that waits until the service is no longer busy.
@@ -75,32 +76,18 @@ pub(crate) struct ChildState {
     /// Set while the service is drained, or its `busy` probe gives no answer or has never found it
     /// busy.
     pub protection: Option<Box<Protection>>,
-    /// The time from which it will have been busy or drained for too long. Only its own daemon
-    /// knows this.
-    pub overdue_from: Option<Time>,
-    /// Whether its restart type is `temporary`. Only its own daemon knows this.
-    pub is_temporary: bool,
-    /// The number that it shares with its siblings from one `each`, if it is parked. Otherwise 0.
-    pub parked_pool: u32,
-    /// The service without `ready` that a parked one-shot follows. Only its own daemon knows this.
-    pub unprobed_predecessor: Option<Box<str>>,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
     pub is_outdated: bool,
-    /// Whether the service was parked while no apply had it on trial. Only its own daemon knows
-    /// this.
-    pub is_parked_without_trial: bool,
-    /// Whether an apply has started the service, and no earlier process has run steadily since.
-    /// Only its own daemon knows this.
-    pub is_on_trial: bool,
+    /// It is `None` in a client, and in a record from a history.
+    pub local: Option<Local>,
 }
 
-/// A stop by woodward because another service has failed without an excuse.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct StoppedFor {
-    /// The path of that service.
-    pub failed: String,
-    /// The time of the stop, on the monotonic clock.
-    pub since: Time,
+/// A hold that an operator has set. Its JSON is that of [`Held`](super::view::Held).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub by: String,
+    pub text: Option<String>,
+    pub until: Option<Timestamp>,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its
@@ -127,6 +114,11 @@ impl Wanted {
             Wanted::Running
         }
     }
+
+    /// Like [`Wanted::usual`], for a child that may wait for a `manual` start.
+    pub(crate) fn without_cause(kind: Kind, state: State, manual: bool) -> Wanted {
+        if manual { Wanted::Down } else { Wanted::usual(kind, state) }
+    }
 }
 
 /// The progress of a scheduled job.
@@ -136,8 +128,8 @@ pub(crate) struct JobState {
     /// The description of its schedule.
     pub schedule: String,
     pub last_run: Option<LastRun>,
-    /// When a run last succeeded, as an RFC 3339 timestamp.
-    pub last_success: Option<String>,
+    /// When a run last succeeded.
+    pub last_success: Option<Timestamp>,
     /// The clause that says which runs it has missed since its last run, and why. A failure takes
     /// precedence.
     pub missed: Option<String>,
@@ -205,32 +197,58 @@ impl Moment {
 }
 
 impl ChildState {
-    /// Creates a record without a cause. It reads none of the row's sentences.
-    pub(crate) fn new(row: Row) -> ChildState {
+    /// Creates the record of a child about which nothing else is known.
+    pub(crate) fn new(path: impl Into<String>, kind: Kind, state: State) -> ChildState {
         ChildState {
-            wanted: if row.manual { Wanted::Down } else { Wanted::usual(row.kind, row.state) },
-            row,
+            path: path.into(),
+            kind,
+            state,
+            pid: None,
+            generation: 0,
+            restarts: 0,
+            since: None,
+            reason: None,
+            held: None,
+            next: None,
+            exit: None,
+            strategy: None,
+            order: None,
+            after: Vec::new(),
+            limit: None,
+            waits_for: None,
+            dropped_lines: 0,
+            status_text: None,
+            health: None,
+            manual: false,
+            wanted: Wanted::usual(kind, state),
             cause: None,
-            entered: None,
-            failing_since: None,
-            proof: None,
-            has_failed_by_itself: false,
-            is_excused: false,
-            is_repaired: false,
-            earlier_cause: None,
-            stopped_for: None,
             job: None,
             delayed: None,
             is_busy: false,
             protection: None,
-            overdue_from: None,
-            is_temporary: false,
-            parked_pool: 0,
-            unprobed_predecessor: None,
             is_outdated: false,
-            is_parked_without_trial: false,
-            is_on_trial: false,
+            local: None,
         }
+    }
+
+    /// Returns the record of a stopped service about which nothing is known.
+    pub(crate) fn blank(path: &str) -> ChildState {
+        ChildState::new(path, Kind::Service, State::Stopped)
+    }
+
+    /// Moves the times on the wall clock forward by `by` milliseconds.
+    pub(crate) fn set_forward(&mut self, by: i64) {
+        let hold_ends = self.held.as_mut().and_then(|hold| hold.until.as_mut());
+
+        for time in [self.since.as_mut(), self.next.as_mut(), hold_ends].into_iter().flatten() {
+            *time = time.moved(by);
+        }
+    }
+
+    /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual
+    /// start.
+    pub(crate) fn is_as_planned(&self) -> bool {
+        matches!(self.state, State::Up | State::Done) || self.manual
     }
 
     pub(crate) fn cause(&self) -> Option<&Cause> {
@@ -239,7 +257,7 @@ impl ChildState {
 
     /// Replaces the cause, and the reason that is rendered from it.
     pub(crate) fn set_cause(&mut self, cause: Option<Cause>) {
-        self.row.reason = cause.as_ref().map(Cause::to_string);
+        self.reason = cause.as_ref().map(Cause::to_string);
         self.cause = cause.map(Box::new);
     }
 
@@ -253,9 +271,9 @@ impl ChildState {
     /// Returns how long the child has been in its state, by the monotonic clock where that is
     /// known.
     pub(crate) fn age(&self, now: Moment) -> Duration {
-        Duration::from_millis(match self.entered {
+        Duration::from_millis(match self.entered() {
             Some(entered) => now.monotonic.0.saturating_sub(entered.0),
-            None => from_rfc3339(&self.since).map_or(0, |since| now.wall.saturating_sub(since)),
+            None => self.since.map_or(0, |since| now.wall.saturating_sub(since.0)),
         })
     }
 
@@ -280,7 +298,7 @@ impl ChildState {
 
     /// Returns its cause, if that is a failure which no dependency excuses.
     pub(crate) fn unexcused_failure(&self) -> Option<&Cause> {
-        self.cause().filter(|cause| cause.is_failure() && !self.is_excused)
+        self.cause().filter(|cause| cause.is_failure() && !self.is_known(|local| local.is_excused))
     }
 
     /// Returns the dependency without which a service that has failed by itself is not started
@@ -288,7 +306,7 @@ impl ChildState {
     pub(crate) fn dependency_to_start(&self) -> Option<&str> {
         match self.cause() {
             Some(Cause::WaitingFor { path })
-                if self.has_failed_by_itself && self.next.is_none() =>
+                if self.has_failed_by_itself() && self.next.is_none() =>
             {
                 Some(path)
             }
@@ -328,19 +346,5 @@ impl ChildState {
     /// Returns a clause such as `skipped the run due 04:00: the previous run was still going`.
     pub(crate) fn job_skip(&self) -> Option<&str> {
         self.job.as_ref()?.skipped.as_deref()
-    }
-}
-
-impl Deref for ChildState {
-    type Target = Row;
-
-    fn deref(&self) -> &Row {
-        &self.row
-    }
-}
-
-impl DerefMut for ChildState {
-    fn deref_mut(&mut self) -> &mut Row {
-        &mut self.row
     }
 }

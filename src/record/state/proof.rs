@@ -22,7 +22,7 @@ pub(crate) struct Proof {
 impl ChildState {
     /// Returns whether the child is up, and its current run has shown that it works.
     pub(crate) fn works(&self, now: Moment) -> bool {
-        let proof = self.proof.unwrap_or(Proof { uptime: STEADY_AFTER, ..Proof::default() });
+        let proof = self.proof().unwrap_or(Proof { uptime: STEADY_AFTER, ..Proof::default() });
         // A check that a dependency excuses has failed nevertheless.
         let is_excused =
             self.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
@@ -35,7 +35,7 @@ impl ChildState {
 
     /// Returns whether the current run has reached an uptime. `needs_work` is as in [`Proof`].
     pub(crate) fn has_lasted(&self, uptime: Duration, needs_work: bool, now: Moment) -> bool {
-        let is_checked = self.proof.is_some_and(|proof| proof.needs_check);
+        let is_checked = self.proof().is_some_and(|proof| proof.needs_check);
 
         match &self.health {
             Some(health) if needs_work && is_checked => health.worked_for() >= uptime,
@@ -47,13 +47,13 @@ impl ChildState {
     pub(crate) fn awaits_first_check(&self) -> bool {
         let has_passed = || self.health.as_ref().is_some_and(|health| health.now().good > 0);
 
-        self.proof.is_some_and(|proof| proof.needs_check) && !has_passed()
+        self.proof().is_some_and(|proof| proof.needs_check) && !has_passed()
     }
 
     /// Returns whether the service fails again and again, and its current run has not ended that.
     pub(crate) fn keeps_failing(&self, now: Moment) -> bool {
-        self.proof.is_some_and(|proof| proof.is_looping)
-            && self.failing_since.is_some()
+        self.proof().is_some_and(|proof| proof.is_looping)
+            && self.failing_since().is_some()
             && !self.works(now)
     }
 }

@@ -6,7 +6,7 @@ use crate::record::view::{Kind, Row, State, blank};
 
 /// Returns the record whose text is that of `row`.
 pub(crate) fn typed(row: Row) -> ChildState {
-    let mut child = ChildState::new(row);
+    let mut child = ChildState::from_row(row);
 
     if let Some(reason) = child.reason.clone() {
         read_reason(&mut child, &reason);
@@ -74,7 +74,7 @@ fn delayed(clause: &str) -> Option<Delayed> {
 }
 
 /// Returns what a child is waiting for, or cannot observe.
-fn obstacle(row: &Row) -> Option<Cause> {
+fn obstacle(row: &ChildState) -> Option<Cause> {
     match row.state {
         State::Waiting => Some(Cause::WaitingFor { path: row.waits_for.clone()? }),
         State::Starting => {
@@ -104,5 +104,5 @@ fn the_text_of_a_busy_and_outdated_service_is_rendered_from_its_record() {
     child.set_cause(child.cause().cloned());
     child.complete_text();
     assert_eq!(child.reason.as_deref(), Some("exit 1; busy, delaying a restart; restart pending"));
-    assert!(typed(child.row).delayed.is_some_and(|delayed| delayed.operation == "a restart"));
+    assert!(typed(child.to_row()).delayed.is_some_and(|delayed| delayed.operation == "a restart"));
 }

@@ -159,8 +159,8 @@ impl ChildState {
     /// complete. Clients of earlier releases recognize this wording.
     pub(crate) fn complete_text(&mut self) {
         if let Some(job) = &self.job {
-            self.row.reason = job.reason(self.row.state);
-            self.row.waits_for = Some(format!("schedule: {}", job.schedule));
+            self.reason = job.reason(self.state);
+            self.waits_for = Some(format!("schedule: {}", job.schedule));
         }
         for clause in self.protection.as_deref().map(Protection::clauses).unwrap_or_default() {
             self.add_to_reason(&clause);
@@ -175,9 +175,9 @@ impl ChildState {
 
     /// Appends a clause to the row's reason.
     pub(crate) fn add_to_reason(&mut self, clause: &str) {
-        match &mut self.row.reason {
+        match &mut self.reason {
             Some(reason) => reason.extend(["; ", clause]),
-            None => self.row.reason = Some(clause.to_owned()),
+            None => self.reason = Some(clause.to_owned()),
         }
     }
 }

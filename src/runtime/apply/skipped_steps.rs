@@ -2,13 +2,13 @@
 
 use super::apply_first::skipped_by_going_back;
 use super::{Applier, Batch, Forecast, Proposal, Purpose, Refused, What};
-use crate::record::format::rfc3339;
 use crate::record::state::Cause as ChildCause;
 use crate::record::view::State;
 use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger};
 use crate::runtime::changes::notice;
 use crate::runtime::{Handle, Who};
 use crate::util::values::shell_quote;
+use crate::util::values::timestamps::Timestamp;
 
 /// Each step gets a command of its own, so that no operator runs a migration along with a build.
 fn describe_skipped(step: &str) -> String {
@@ -26,8 +26,8 @@ fn not_run_since(handle: &Handle, revision: &Revision, steps: &[String]) -> Vec<
             // A skipped step is done too, but its cause is the change that has skipped it.
             let has_exited = matches!(child.cause.as_deref(), Some(ChildCause::Exited { .. }));
             has_exited
-                && child.row.state == State::Done
-                && child.row.since > rfc3339(revision.origin.at)
+                && child.state == State::Done
+                && child.since > Some(Timestamp(revision.origin.at))
         })
     };
     steps.iter().filter(|step| !has_run(step)).cloned().collect()
@@ -42,7 +42,7 @@ pub(in crate::runtime) fn note_on_overdue_steps(
     let view = handle.view.load();
     let mut steps = not_run_since(handle, revision, &revision.configuration.overdue_steps);
     // A step that has failed meanwhile is a problem already.
-    steps.retain(|step| view.row(step).is_some_and(|child| child.row.state == State::Done));
+    steps.retain(|step| view.row(step).is_some_and(|child| child.state == State::Done));
 
     (!steps.is_empty()).then(|| {
         format!(

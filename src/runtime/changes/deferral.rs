@@ -231,9 +231,10 @@ impl Changes {
         let view = self.runtime.states();
         let now = Moment::now();
         let is_its_own = |child: &ChildState| {
-            (child.is_on_trial || matches!(child.cause(), Some(Cause::Applied { .. })))
+            (child.is_known(|local| local.is_on_trial)
+                || matches!(child.cause(), Some(Cause::Applied { .. })))
                 && !child.is_outdated
-                && child.entered.is_some_and(|entered| now.to_wall(entered) >= failed.origin.at)
+                && child.entered().is_some_and(|entered| now.to_wall(entered) >= failed.origin.at)
         };
         view.within(tree).filter(|child| is_its_own(child)).map(|child| child.generation).collect()
     }

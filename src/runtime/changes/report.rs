@@ -220,7 +220,7 @@ impl Changes {
     /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only
     /// describe the restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
-        match self.runtime.view().row(path) {
+        match self.runtime.states().row(path) {
             Some(_) => {
                 format!("fix the cause and apply again; for more output, run woodward logs {path}")
             }

@@ -32,14 +32,17 @@ fn serving(ledger: &RevisionLedger) -> Option<&Revision> {
 
 /// Returns whether `revision` has started a service that has yet to run steadily.
 fn is_unproven(child: &ChildState, revision: &Revision, now: Moment) -> bool {
-    let first_failure = child.failing_since.map(|since| Duration::from_millis(now.to_wall(since)));
+    let first_failure =
+        child.failing_since().map(|since| Duration::from_millis(now.to_wall(since)));
     let began = Duration::from_millis(revision.origin.at);
 
     // The services that `woodward run` starts are not on trial, so only an early failure shows a
     // short run.
     let is_on_trial = match revision.configuration.cause {
         Cause::Run => first_failure.is_some_and(|at| at < began + STEADY_AFTER),
-        _ => child.is_on_trial && first_failure.is_none_or(|at| at >= began),
+        _ => {
+            child.is_known(|local| local.is_on_trial) && first_failure.is_none_or(|at| at >= began)
+        }
     };
     let is_steady = child.state == State::Up && child.age(now) >= STEADY_AFTER;
 
@@ -47,14 +50,14 @@ fn is_unproven(child: &ChildState, revision: &Revision, now: Moment) -> bool {
         && !is_steady
         && child.kind != Kind::Supervisor
         && child.job.is_none()
-        && !child.is_temporary
+        && !child.is_temporary()
 }
 
 /// Returns whether a service has failed more than once in a row, or is not restarted at once any
 /// more.
 fn is_looping(child: &ChildState) -> bool {
     // A service that is up has `failing_since` only after a second failure.
-    child.failing_since.is_some()
+    child.failing_since().is_some()
         && matches!(child.state, State::Up | State::Backoff | State::Parked)
 }
 

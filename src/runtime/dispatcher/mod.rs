@@ -90,9 +90,9 @@ use crate::os::{Os, clock};
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::record::events::steady;
-use crate::record::format::rfc3339;
 use crate::util::hash::FastMap;
 use crate::util::sync::Locked;
+use crate::util::values::timestamps::Timestamp;
 use deadlines::Deadlines;
 use group::ActiveGroups;
 use inbox::{Inbox, Input, Turn};
@@ -418,7 +418,7 @@ impl Dispatcher {
             publisher: Publisher::new(
                 handle.view,
                 handle.publication,
-                rfc3339(clock::wall()).into(),
+                Timestamp(clock::wall()),
                 handle.clock_offset,
             ),
             last_published: Time::default(),

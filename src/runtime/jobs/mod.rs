@@ -34,6 +34,7 @@ use crate::record::events::typed;
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun, Wanted};
 use crate::record::view::State;
+use crate::util::values::timestamps::Timestamp;
 use claims::SharedProgress;
 use result::LostRun;
 use saved::{JobFiles, SavedJob};
@@ -335,7 +336,7 @@ impl Jobs {
             child.set_job(JobState {
                 schedule: job.schedule.to_string(),
                 last_run: saved.last_run.clone(),
-                last_success: saved.last_success.map(rfc3339),
+                last_success: saved.last_success.map(Timestamp),
                 skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
                 miss_planned: saved.is_miss_planned && missed.is_some(),
                 blamed_dependency: saved
@@ -348,7 +349,7 @@ impl Jobs {
                 missed,
             });
 
-            child.next = job.next.map(|next| rfc3339(next.unsigned_abs().saturating_mul(1000)));
+            child.next = job.next.map(|next| Timestamp(next.unsigned_abs().saturating_mul(1000)));
             // An idle job is not restarted with its restart group, although the engine counts it.
             child.restarts = 0;
         });

@@ -16,9 +16,8 @@ use crate::os::clock;
 use crate::plan::{Plan, sockets, together};
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{EventData, TreeOutcome};
-use crate::record::format::rfc3339;
 use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Kind, Row, blank};
+use crate::record::view::{Kind, State};
 use crate::runtime::Handle;
 use crate::runtime::apply::Applier;
 use crate::runtime::changes::stored_users;
@@ -34,6 +33,7 @@ use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::secrets::hide;
 use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::shell_quote;
+use crate::util::values::timestamps::Timestamp;
 
 /// A tree that is configured to start, and cannot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -60,8 +60,8 @@ impl InvalidTree {
 
     /// Returns the root that stands for the tree in the view, and so in the list of problems.
     pub(in crate::runtime) fn row(&self) -> CompactRow {
-        let row = Row { kind: Kind::Supervisor, since: rfc3339(self.since), ..blank(&self.id) };
-        let mut root = ChildState::new(row);
+        let mut root = ChildState::new(self.id.as_str(), Kind::Supervisor, State::Stopped);
+        root.since = Some(Timestamp(self.since));
         root.set_cause(Some(self.cause()));
         CompactRow::Full(Arc::new(root))
     }

@@ -1,7 +1,8 @@
 //! The compact form in which the published view is stored.
 //!
 //! Most services are simply up. Such a row takes about 50 bytes here, compared with 400 for a full
-//! [`Row`]. The full [`View`] is built on demand and freed when its last user drops it.
+//! [`ChildState`]. The [`View`] for `embed` is built on demand, and freed when its last user drops
+//! it.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -11,12 +12,13 @@ use std::sync::{Arc, Mutex, Weak};
 use woodward_engine::{Exit, Time};
 
 use crate::record::analysis::condition::{self, Count, Input};
-use crate::record::format::{exit, is_within, parent, rfc3339};
-use crate::record::state::ChildState;
-use crate::record::view::{Exhausted, Kind, Limit, Row, State, View};
+use crate::record::format::{is_within, parent};
+use crate::record::state::{ChildState, Local};
+use crate::record::view::{Exhausted, Kind, Limit, State, View};
 use crate::runtime::plans::path_index::{PathIndex, Paths};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::values::timestamps::Timestamp;
 
 /// The number of rows in each chunk except the last.
 pub(in crate::runtime) const ROWS_PER_CHUNK: usize = 64;
@@ -26,7 +28,8 @@ pub(in crate::runtime) const ROWS_PER_CHUNK: usize = 64;
 pub(crate) struct CompactView {
     /// The same as [`View::version`].
     pub(crate) version: u64,
-    pub(in crate::runtime) started: Arc<str>,
+    /// When the daemon started. It is `None` before the first view.
+    pub(in crate::runtime) started: Option<Timestamp>,
     /// The rows, in chunks, so that a change copies only one chunk.
     pub(in crate::runtime) chunks: Vec<Arc<Vec<CompactRow>>>,
     index: Arc<PathIndex>,
@@ -49,8 +52,8 @@ pub(in crate::runtime) const USUAL_LIMIT: Limit =
 #[derive(Clone)]
 pub(in crate::runtime) struct PlainRow {
     pub(in crate::runtime) path: Arc<str>,
-    /// The time of the last state change, in milliseconds since the Unix epoch.
-    pub(in crate::runtime) since: u64,
+    /// The time of the last state change.
+    pub(in crate::runtime) since: Timestamp,
     /// The same time on the monotonic clock.
     pub(in crate::runtime) entered: PackedTime,
     pub(in crate::runtime) generation: u64,
@@ -85,7 +88,7 @@ impl From<PackedTime> for Time {
 impl CompactView {
     pub(in crate::runtime) fn new(
         version: u64,
-        started: Arc<str>,
+        started: Option<Timestamp>,
         chunks: Vec<Arc<Vec<CompactRow>>>,
         index: Arc<PathIndex>,
     ) -> CompactView {
@@ -98,13 +101,26 @@ impl CompactView {
         if let Some(view) = made.upgrade() {
             return view;
         }
-        let whole =
-            |chunk: &Arc<Vec<CompactRow>>| Arc::new(chunk.iter().map(CompactRow::to_row).collect());
-        let chunks = self.chunks.iter().map(whole).collect();
-        let view =
-            Arc::new(View { version: self.version, started: self.started.to_string(), chunks });
+        let view = Arc::new(self.view_set_forward(0));
         *made = Arc::downgrade(&view);
         view
+    }
+
+    /// Builds the full view with its times moved forward by `by` milliseconds.
+    pub(in crate::runtime) fn view_set_forward(&self, by: i64) -> View {
+        let row = |row: &CompactRow| {
+            let mut child = row.expand();
+            if by != 0 {
+                child.to_mut().set_forward(by);
+            }
+            Arc::new(child.to_row())
+        };
+
+        View {
+            version: self.version,
+            started: self.started.map(|at| at.moved(by).to_string()).unwrap_or_default(),
+            chunks: self.chunks.iter().map(|it| Arc::new(it.iter().map(row).collect())).collect(),
+        }
     }
 
     /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand
@@ -223,7 +239,7 @@ impl CompactView {
         let chunks = rows
             .chunks(ROWS_PER_CHUNK)
             .map(|chunk| Arc::new(chunk.iter().copied().cloned().collect()));
-        CompactView::new(self.version, self.started.clone(), chunks.collect(), Arc::default())
+        CompactView::new(self.version, self.started, chunks.collect(), Arc::default())
     }
 
     fn at(&self, position: usize) -> &CompactRow {
@@ -275,10 +291,7 @@ impl CompactRow {
 
     fn expand(&self) -> Cow<'_, ChildState> {
         match self {
-            CompactRow::Plain(row) => Cow::Owned(ChildState {
-                entered: Some(row.entered.into()),
-                ..ChildState::new(row.to_row())
-            }),
+            CompactRow::Plain(row) => Cow::Owned(row.expand()),
             CompactRow::Full(row) => Cow::Borrowed(row),
         }
     }
@@ -299,38 +312,19 @@ impl CompactRow {
             Arc::make_mut(child).complete_text();
         }
     }
-
-    fn to_row(&self) -> Arc<Row> {
-        match self {
-            CompactRow::Plain(row) => Arc::new(row.to_row()),
-            CompactRow::Full(child) => Arc::new(child.row.clone()),
-        }
-    }
 }
 
 impl PlainRow {
-    fn to_row(&self) -> Row {
-        Row {
-            path: self.path.to_string(),
-            kind: self.kind,
-            state: self.state,
+    fn expand(&self) -> ChildState {
+        ChildState {
             pid: self.pid.map(NonZero::get),
             generation: self.generation,
             restarts: self.restarts.into(),
-            since: rfc3339(self.since),
-            reason: None,
-            held: None,
-            next: None,
-            exit: self.exit.map(exit),
-            strategy: None,
-            order: None,
-            after: Vec::new(),
+            since: Some(self.since),
+            exit: self.exit,
             limit: self.has_usual_limit.then_some(USUAL_LIMIT),
-            waits_for: None,
-            dropped_lines: 0,
-            status_text: None,
-            health: None,
-            manual: false,
+            local: Some(Local::since(self.entered.into())),
+            ..ChildState::new(&*self.path, self.kind, self.state)
         }
     }
 }
@@ -339,13 +333,14 @@ impl PlainRow {
 mod tests {
     use super::*;
     use crate::record::state::{Moment, samples};
+    use crate::record::view::Row;
 
     fn plain(path: &str, state: State) -> PlainRow {
         let pid = NonZero::new(7);
         let kind = Kind::Service;
         PlainRow {
             path: path.into(),
-            since: 1000,
+            since: Timestamp(1000),
             entered: Time(7).into(),
             generation: 3,
             pid,
@@ -358,8 +353,8 @@ mod tests {
     }
 
     fn kept() -> CompactView {
-        let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).to_row() };
-        let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).to_row() };
+        let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).expand().to_row() };
+        let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).expand().to_row() };
         let rows = [
             CompactRow::Full(Arc::new(samples::typed(supervisor))),
             CompactRow::Plain(plain("t/a", State::Up)),
@@ -374,7 +369,7 @@ mod tests {
 
     fn view_of(rows: Vec<CompactRow>) -> CompactView {
         let chunks = rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.to_vec())).collect();
-        CompactView::new(5, "then".into(), chunks, Arc::default())
+        CompactView::new(5, Some(Timestamp(0)), chunks, Arc::default())
     }
 
     #[test]
@@ -428,7 +423,7 @@ mod tests {
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
                     waits_for: other(waits_for),
                     health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
-                    ..plain(path, state).to_row()
+                    ..plain(path, state).expand().to_row()
                 })))
             };
             let view = view_of(PATHS.into_iter().zip(choices).map(row).collect());
@@ -445,17 +440,18 @@ mod tests {
     #[test]
     fn a_plain_row_keeps_its_monotonic_time_in_56_bytes() {
         assert!(size_of::<CompactRow>() <= 56);
-        assert_eq!(kept().row("t/a").unwrap().entered, Some(Time(7)));
+        assert_eq!(kept().row("t/a").unwrap().entered(), Some(Time(7)));
     }
 
     #[test]
     fn compact_rows_expand_to_full_rows() {
         let kept = kept();
         let view = kept.view();
-        assert!(
-            view.rows().eq(kept.rows().map(|child| child.row.clone()).collect::<Vec<_>>().iter())
+        assert!(view.rows().eq(kept.rows().map(|child| child.to_row()).collect::<Vec<_>>().iter()));
+        assert_eq!(
+            (view.version, view.started.as_str(), view.rows().count()),
+            (5, "1970-01-01T00:00:00.000Z", 4)
         );
-        assert_eq!((view.version, view.started.as_str(), view.rows().count()), (5, "then", 4));
         let row = view.row("t/b").expect("it is there");
         assert_eq!((row.since.as_str(), row.pid), ("1970-01-01T00:00:01.000Z", Some(7)));
         assert_eq!((row.exit.as_deref(), row.state), (Some("SIGTERM"), State::Stopped));

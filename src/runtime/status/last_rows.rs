@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::os::clock;
+use crate::record::state::ChildState;
 use crate::record::state::last_rows::{LastRow, LastRows};
-use crate::record::view::{Row, blank};
 use crate::runtime::Handle;
 use crate::runtime::durable::{self, Content, Data};
 use crate::util::input::{READ_TIMEOUT, hang};
@@ -46,8 +46,14 @@ impl Handle {
     fn last_rows(&self) -> LastRows {
         let mut children = Vec::new();
         for child in self.states_around("") {
-            let Row { path, kind, state, pid, generation, restarts, since, held, .. } = child.row;
-            let row = Row { kind, state, pid, generation, restarts, since, held, ..blank(&path) };
+            let row = ChildState {
+                pid: child.pid,
+                generation: child.generation,
+                restarts: child.restarts,
+                since: child.since,
+                held: child.held,
+                ..ChildState::new(child.path, child.kind, child.state)
+            };
             children.push(LastRow {
                 row,
                 cause: child.cause.map(|cause| *cause),

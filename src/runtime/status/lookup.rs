@@ -10,21 +10,21 @@ use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, js
 use crate::record::analysis::why::Why;
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
-use crate::record::view::View;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::{CompactView, Handle};
+use crate::util::values::timestamps::Timestamp;
 
 impl Handle {
-    /// Returns when the daemon started, as in [`View::started`].
-    pub(crate) fn started(&self) -> String {
-        self.corrected(self.view.load().select([]).view()).started.clone()
+    /// Returns when the daemon started, or `None` before its first view.
+    pub(crate) fn started(&self) -> Option<Timestamp> {
+        Some(self.view.load().started?.moved(self.clock_jump().unwrap_or(0)))
     }
 
-    /// Returns a view with the rows at and below `top`, and the rows that their conditions depend
-    /// on.
-    pub(crate) fn view_around(&self, top: &str) -> Arc<View> {
-        let view = self.view.load();
-        self.corrected(view.select(view.around(top)).view())
+    /// Returns the record of one child, with its times corrected as in [`Handle::view`].
+    pub(crate) fn state_of(&self, path: &str) -> Option<ChildState> {
+        let mut child = self.view.load().row(path)?.into_owned();
+        child.set_forward(self.clock_jump().unwrap_or(0));
+        Some(child)
     }
 
     /// Returns the typed records of all children. Their wall-clock times can lag briefly when the
@@ -33,7 +33,7 @@ impl Handle {
         self.view.load_full()
     }
 
-    /// Like [`Handle::view_around`], with typed records.
+    /// Returns the records at and below `top`, and those that their conditions depend on.
     pub(crate) fn states_around(&self, top: &str) -> Vec<ChildState> {
         let view = self.view.load();
         if top.is_empty() {
@@ -50,7 +50,7 @@ impl Handle {
         if let Some(by) = self.clock_jump() {
             self.inbox.request_turn();
             for child in &mut children {
-                child.row.set_forward(by);
+                child.set_forward(by);
             }
         }
 

@@ -20,6 +20,7 @@ use crate::runtime::plans::path_index::PathIndex;
 use crate::runtime::recovery::boot::InvalidTree;
 use crate::util::hash::FastMap;
 use crate::util::sort::StableSort;
+use crate::util::values::timestamps::Timestamp;
 
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(in crate::runtime) const MIN_CLOCK_JUMP: u64 = 1000;
@@ -59,7 +60,7 @@ pub(in crate::runtime) struct Publisher {
     /// The index of the paths, which all views share until a child is added or removed.
     index: Arc<PathIndex>,
     version: u64,
-    started: Arc<str>,
+    started: Timestamp,
     /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in
     /// milliseconds.
     clock_offset: Arc<AtomicI64>,
@@ -82,11 +83,11 @@ pub(in crate::runtime) struct Publisher {
 }
 
 impl Publisher {
-    /// Creates a publisher with no rows. `started` is as in [`crate::runtime::view::View`].
+    /// Creates a publisher with no rows. `started` is when the daemon started.
     pub(in crate::runtime) fn new(
         view: Arc<ArcSwap<CompactView>>,
         publication: Arc<Publication>,
-        started: Arc<str>,
+        started: Timestamp,
         clock_offset: Arc<AtomicI64>,
     ) -> Publisher {
         Publisher {
@@ -114,7 +115,7 @@ impl Publisher {
     pub(in crate::runtime) fn reset(&mut self) {
         let view = self.view.clone();
         let published = self.publication.clone();
-        let started = self.started.clone();
+        let started = self.started;
         let ahead = self.clock_offset.clone();
         *self =
             Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
@@ -242,9 +243,14 @@ impl Publisher {
 
         self.version += 1;
         let version = self.version;
-        let started = self.started.clone();
+        let started = self.started;
         let chunks = self.chunks.clone();
-        self.view.store(Arc::new(CompactView::new(version, started, chunks, self.index.clone())));
+        self.view.store(Arc::new(CompactView::new(
+            version,
+            Some(started),
+            chunks,
+            self.index.clone(),
+        )));
         self.publication.behind.store(false, Ordering::Relaxed);
         self.publication.next.notify_waiters();
         if let Some(ahead) = self.pending_offset.take() {

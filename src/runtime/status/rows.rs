@@ -3,7 +3,7 @@
 use std::num::NonZero;
 use std::sync::Arc;
 
-use woodward_engine::view::{self, Hold};
+use woodward_engine::view;
 use woodward_engine::{Engine, Exit, Reason, spec};
 
 use super::annotations::{Annotation, Annotations};
@@ -11,12 +11,12 @@ use super::compact_view::{CompactRow, PlainRow, USUAL_LIMIT};
 use crate::plan::external::External;
 use crate::record::events::fact::{probe, strategy};
 use crate::record::events::typed::CauseAndIntent;
-use crate::record::format::{exit, rfc3339};
-use crate::record::state::{Cause, ChildState, Moment, Wanted};
-use crate::record::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
+use crate::record::state::{Cause, ChildState, Hold, Local, Moment, Wanted};
+use crate::record::view::{Exhausted, HealthRecord, Kind, Limit, State};
 use crate::runtime::Who;
 use crate::runtime::plans::table::{WorkerEntry, WorkerTable};
 use crate::runtime::probes::readiness::with_last_result;
+use crate::util::values::timestamps::Timestamp;
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
@@ -170,7 +170,7 @@ impl Annotations {
             let planned = &worker.plan.path;
             return CompactRow::Plain(PlainRow {
                 path: if **planned == *path { planned.clone() } else { path.into() },
-                since: moment.to_wall(row.since),
+                since: Timestamp(moment.to_wall(row.since)),
                 entered: row.since.into(),
                 generation: row.generation.0,
                 pid: running.pid.and_then(NonZero::new),
@@ -223,38 +223,8 @@ impl Annotations {
             annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
         let proof = worker.map(|worker| failed_runs.proof(running.is_checked && !worker.plan.lazy));
 
-        let whole = Row {
-            after: after.to_vec(),
-            path,
-            kind,
-            state,
-            pid: running.pid,
-            generation: row.generation.0,
-            restarts: row.restarts,
-            since: rfc3339(moment.to_wall(row.since)),
-            reason,
-            held,
-            next: row
-                .next
-                .filter(|_| state != State::Stopped && mount.is_none())
-                .map(|at| rfc3339(moment.to_wall(at))),
-            exit: row.exit.map(exit),
-            strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
-            order: budget
-                .filter(|budget| budget.by_dependencies)
-                .map(|_| "dependencies".to_owned()),
-            limit,
-            waits_for,
-            dropped_lines: running.dropped,
-            status_text: running.status,
-            manual: row.manual,
-            health: running.health,
-        };
-
-        CompactRow::Full(Arc::new(ChildState {
-            wanted,
-            cause: cause.map(Box::new),
-            entered: Some(row.since),
+        let local = Local {
+            entered: row.since,
             is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
             parked_pool: if state == State::Parked { engine.pool_of(row.path) } else { 0 },
             unprobed_predecessor: match state {
@@ -279,7 +249,36 @@ impl Annotations {
             // The loss of a provider is what a request for an external child has to report.
             is_excused: external.is_none()
                 && annotation.is_some_and(|annotation| annotation.is_excused),
-            ..ChildState::new(whole)
+            overdue_from: None,
+        };
+
+        CompactRow::Full(Arc::new(ChildState {
+            after: after.to_vec(),
+            pid: running.pid,
+            generation: row.generation.0,
+            restarts: row.restarts,
+            since: Some(Timestamp(moment.to_wall(row.since))),
+            reason,
+            held,
+            next: row
+                .next
+                .filter(|_| state != State::Stopped && mount.is_none())
+                .map(|at| Timestamp(moment.to_wall(at))),
+            exit: row.exit,
+            strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
+            order: budget
+                .filter(|budget| budget.by_dependencies)
+                .map(|_| "dependencies".to_owned()),
+            limit,
+            waits_for,
+            dropped_lines: running.dropped,
+            status_text: running.status,
+            manual: row.manual,
+            health: running.health,
+            wanted,
+            cause: cause.map(Box::new),
+            local: Some(local),
+            ..ChildState::new(path, kind, state)
         }))
     }
 }
@@ -352,9 +351,9 @@ fn has_completed(row: &view::Row) -> bool {
     row.reason == Some(Reason::Normal) && row.hold.is_none() && !row.stopped_by_hand
 }
 
-fn held(hold: Hold, hand: Option<&Who>, moment: Moment) -> Held {
+fn held(hold: view::Hold, hand: Option<&Who>, moment: Moment) -> Hold {
     let who = hand.cloned().unwrap_or_default();
-    Held { by: who.by, text: who.text, until: hold.until.map(|at| rfc3339(moment.to_wall(at))) }
+    Hold { by: who.by, text: who.text, until: hold.until.map(|at| Timestamp(moment.to_wall(at))) }
 }
 
 fn exhausted(then: spec::Exhausted) -> Exhausted {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::compact_view::CompactView;
 use crate::record::format::parent;
-use crate::record::view::Row;
+use crate::record::state::ChildState;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::util::secrets::hide;
 
@@ -20,7 +20,7 @@ impl crate::runtime::Handle {
 }
 
 /// Returns whether a row is that of a supervisor whose children are instances of a template.
-pub(in crate::runtime) fn is_pool(row: &Row) -> bool {
+pub(in crate::runtime) fn is_pool(row: &ChildState) -> bool {
     row.strategy.as_deref() == Some("simple_one_for_one")
 }
 

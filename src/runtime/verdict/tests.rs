@@ -1,16 +1,15 @@
 //! Tests the judge on synthetic records, with a virtual clock.
 
 use super::*;
-use crate::record::format::rfc3339;
-use crate::record::state::{Cause, Delayed};
-use crate::record::view::{Row, blank};
+use crate::record::state::{Cause, Delayed, Local};
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 
 fn child(path: &str, state: State, generation: u64, entered: u64) -> ChildState {
     ChildState {
-        entered: Some(Time(entered)),
-        ..ChildState::new(Row { state, generation, ..blank(path) })
+        generation,
+        local: Some(Local::since(Time(entered))),
+        ..ChildState::new(path, Kind::Service, state)
     }
 }
 
@@ -27,7 +26,7 @@ fn judge(top: &str, retries: Retries, phase: Phase) -> Judge {
 
 /// Returns the verdict on these children of the running supervisor `t`, in words.
 fn look(judge: &mut Judge, now: u64, children: &[&ChildState]) -> String {
-    let root = ChildState::new(Row { kind: Kind::Supervisor, state: State::Up, ..blank("t") });
+    let root = ChildState::new("t", Kind::Supervisor, State::Up);
     let records = std::iter::once(&root).chain(children.iter().copied()).map(Cow::Borrowed);
 
     match judge.assess(records, Moment { monotonic: Time(now), wall: now }) {
@@ -119,7 +118,7 @@ fn a_child_that_is_not_affected_neither_delays_nor_fails_a_request() {
 #[test]
 fn a_parked_dependency_is_awaited_only_if_its_retry_comes_in_time() {
     let mut db = child("t/db", State::Parked, 1, 0);
-    db.next = Some(rfc3339(5000));
+    db.next = Some(Timestamp(5000));
     let mut web = child("t/web", State::Waiting, 0, 0);
     web.waits_for = Some("t/db".to_owned());
 
@@ -197,7 +196,7 @@ fn a_failure_that_a_dependency_excuses_fails_no_request() {
 
         let mut restarted =
             after(Cause::Unhealthy { detail: None }, child("t/a", State::Up, 4, restarted_at));
-        restarted.is_excused = true;
+        restarted.local_mut().is_excused = true;
         assert_eq!(look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]), "met");
     }
 }

@@ -1,14 +1,15 @@
 //! Describes a child that a request is waiting for, or that has made it fail.
 
-use crate::record::view::{Kind, Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::{Kind, State};
 
 /// Returns whether the state of `row` will change without an operator.
-pub(crate) fn is_in_transition(row: &Row) -> bool {
+pub(crate) fn is_in_transition(row: &ChildState) -> bool {
     matches!(row.state, State::Starting | State::Stopping | State::Backoff)
 }
 
 /// Describes the state of a child that is not up: `t/db is parked (exit 1, 4 times in 5s)`.
-pub(crate) fn describe(row: &Row) -> String {
+pub(crate) fn describe(row: &ChildState) -> String {
     let state = match row.state {
         State::Waiting => "is still waiting to start",
         State::Starting => "is still starting",
@@ -23,7 +24,7 @@ pub(crate) fn describe(row: &Row) -> String {
 }
 
 /// Describes the next change of a child in transition, to follow the words "waiting for".
-pub(crate) fn next_change(row: &Row) -> String {
+pub(crate) fn next_change(row: &ChildState) -> String {
     let (change, detail) = match row.state {
         // A job has its schedule in `waits_for`.
         State::Stopping if row.kind == Kind::Oneshot => ("to stop", None),

@@ -17,7 +17,8 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::EventData;
 use crate::record::format::is_within;
-use crate::record::view::{Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::State;
 
 /// How long a mismatch must persist to count as a violation, in milliseconds.
 const CONFIRMATION_TIME: u64 = 1500;
@@ -42,9 +43,10 @@ pub(crate) struct InvariantChecker {
 impl InvariantChecker {
     /// Creates a checker for the tree's current state. It ignores events up to sequence number
     /// `last_seq`.
-    pub(crate) fn new(tree: &str, rows: &[Row], last_seq: u64) -> InvariantChecker {
-        let down =
-            |row: &&Row| matches!(row.state, State::Stopped | State::Parked) || row.held.is_some();
+    pub(crate) fn new(tree: &str, rows: &[ChildState], last_seq: u64) -> InvariantChecker {
+        let down = |row: &&ChildState| {
+            matches!(row.state, State::Stopped | State::Parked) || row.held.is_some()
+        };
         let down = rows.iter().filter(down).filter(|row| row.state != State::Up);
         let running = rows.iter().filter(|row| row.pid.is_some());
         InvariantChecker {
@@ -110,7 +112,12 @@ impl InvariantChecker {
     }
 
     /// Checks the current status against the live processes. `now` is in milliseconds.
-    pub(crate) fn check_state(&mut self, rows: &[Row], processes: Option<&[Members]>, now: u64) {
+    pub(crate) fn check_state(
+        &mut self,
+        rows: &[ChildState],
+        processes: Option<&[Members]>,
+        now: u64,
+    ) {
         let up_again: Vec<String> = rows
             .iter()
             .filter(|row| row.state == State::Up && self.down.contains(&row.path))
@@ -134,7 +141,7 @@ impl InvariantChecker {
         }
     }
 
-    fn find_mismatches(&self, rows: &[Row], processes: &[Members]) -> Vec<String> {
+    fn find_mismatches(&self, rows: &[ChildState], processes: &[Members]) -> Vec<String> {
         let mut wrong = Vec::new();
         let mine = || processes.iter().filter(|members| is_within(&members.path, &self.tree));
         for members in mine() {
@@ -191,8 +198,8 @@ mod tests {
     use super::*;
     use crate::record::view::Kind;
 
-    fn row(path: &str, state: State, generation: u64, pid: Option<i32>) -> Row {
-        Row { state, generation, pid, ..crate::control::offline::blank(path) }
+    fn row(path: &str, state: State, generation: u64, pid: Option<i32>) -> ChildState {
+        ChildState { state, generation, pid, ..ChildState::blank(path) }
     }
 
     fn members(path: &str, generation: u64, pids: &[i32]) -> Members {
@@ -200,7 +207,7 @@ mod tests {
     }
 
     /// Returns the violations after `looks` polls, half a second apart.
-    fn violations_after(rows: &[Row], processes: &[Members], looks: u64) -> Vec<String> {
+    fn violations_after(rows: &[ChildState], processes: &[Members], looks: u64) -> Vec<String> {
         let mut watch = InvariantChecker::new("t", rows, 0);
         (0..looks).for_each(|n| watch.check_state(rows, Some(processes), n * 500));
         watch.violations
@@ -230,8 +237,9 @@ mod tests {
     #[test]
     fn leftover_processes_are_a_violation() {
         let left = [members("t/a", 2, &[7])];
-        let check =
-            |row: Row, expected: &str| assert_eq!(violations_after(&[row], &left, 9), [expected]);
+        let check = |row: ChildState, expected: &str| {
+            assert_eq!(violations_after(&[row], &left, 9), [expected])
+        };
         check(
             row("t/a", State::Backoff, 2, None),
             "t/a: processes remain from finished generation 2: 7",

@@ -25,7 +25,8 @@ use crate::plan::ChildPath;
 use crate::record::analysis::why::Why;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, parent};
-use crate::record::view::{self, Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::{self, State};
 use crate::runtime::faults::{Done, Kind};
 use crate::util::report::{Code, Failure};
 use crate::util::sort::{CollectMap, StableSort};
@@ -131,15 +132,15 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
 
 /// Returns the services that are up and eligible for faults, each with the restart budget that its
 /// restarts count against.
-fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
-    let wanted = |row: &&Row| {
+fn eligible_targets(rows: &[ChildState], on: &[String]) -> Vec<schedule::Target> {
+    let wanted = |row: &&ChildState| {
         row.kind == view::Kind::Service
             && row.state == State::Up
             && row.pid.is_some()
             && row.held.is_none()
             && (on.is_empty() || on.iter().any(|above| is_within(&row.path, above)))
     };
-    let target = |row: &Row| {
+    let target = |row: &ChildState| {
         let above = || rows.iter().find(|other| Some(other.path.as_str()) == parent(&row.path));
         let owner = if row.limit.is_some() { row } else { above()? };
         let limit = owner.limit?;
@@ -166,7 +167,7 @@ struct ChaosRun<'a> {
     checker: InvariantChecker,
     /// The start of the run, in milliseconds on the monotonic clock.
     started_at: u64,
-    rows: Vec<Row>,
+    rows: Vec<ChildState>,
     /// The paths that were up at the start, and must be up again after each fault.
     expected_up: Vec<String>,
     active_faults: Vec<ActiveFault>,
@@ -245,7 +246,7 @@ impl ChaosRun<'_> {
         }
     }
 
-    fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), ApiError> {
+    fn fetch_state(&mut self) -> Result<(Vec<ChildState>, Option<Vec<Members>>), ApiError> {
         let processes = self.client.call(self.endpoint, routes::chaos_processes())?;
         let rows = self.client.call(self.endpoint, routes::rows(&self.tree))?;
         let mut facts = self
@@ -260,7 +261,7 @@ impl ChaosRun<'_> {
         Ok((rows, processes))
     }
 
-    fn row(&self, path: &str) -> Option<&Row> {
+    fn row(&self, path: &str) -> Option<&ChildState> {
         self.rows.iter().find(|row| row.path == path)
     }
 
@@ -404,7 +405,7 @@ impl ChaosRun<'_> {
     fn not_up_in(&self, branch: &str) -> Vec<&str> {
         let wanted = self.expected_up.iter().filter(|path| is_within(path, branch));
         wanted
-            .filter(|path| !self.row(path).is_some_and(Row::is_as_planned))
+            .filter(|path| !self.row(path).is_some_and(ChildState::is_as_planned))
             .map(String::as_str)
             .collect()
     }
@@ -570,19 +571,19 @@ mod tests {
     fn targets_are_running_services_with_their_restart_budgets() {
         let limit =
             |intensity| Some(view::Limit { used: 0, intensity, period: 60, exhausted: None });
-        let row = |path: &str, intensity: Option<u32>, state| Row {
+        let row = |path: &str, intensity: Option<u32>, state| ChildState {
             state,
             pid: Some(7),
             limit: intensity.and_then(limit),
-            ..crate::control::offline::blank(path)
+            ..ChildState::blank(path)
         };
         let mut rows = vec![
-            Row { kind: view::Kind::Supervisor, ..row("t", Some(5), State::Up) },
+            ChildState { kind: view::Kind::Supervisor, ..row("t", Some(5), State::Up) },
             row("t/b", None, State::Up),
             row("t/a", Some(2), State::Up),
             row("t/down", None, State::Parked),
         ];
-        rows.push(Row { kind: view::Kind::Oneshot, ..row("t/o", None, State::Done) });
+        rows.push(ChildState { kind: view::Kind::Oneshot, ..row("t/o", None, State::Done) });
         let found: Vec<_> = eligible_targets(&rows, &[])
             .into_iter()
             .map(|t| (t.path, t.budget_owner, t.intensity))

@@ -230,7 +230,7 @@ fn report_crashes(target: &Target, since: u64) -> bool {
             && child.pid.is_some()
             && child.cause().is_some_and(Cause::is_failure)
             // A service that was taken over may have crashed long ago.
-            && from_rfc3339(&child.since).is_some_and(|up| up >= since)
+            && child.since.is_some_and(|up| up.0 >= since)
     };
     let crashed: Vec<ChildState> =
         reports.flat_map(|report| report.rows).filter(has_crashed).collect();

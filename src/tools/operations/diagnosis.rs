@@ -22,8 +22,9 @@ use crate::record::events::history_tail;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{self, Meaning};
 use crate::record::events::typed::{EventData, StartFailure};
-use crate::record::format::{from_rfc3339, parent, printable};
-use crate::record::view::{Row, State};
+use crate::record::format::{parent, printable};
+use crate::record::state::ChildState;
+use crate::record::view::State;
 use crate::record::{LAST_LINES, Line};
 use crate::runtime::verdict::{BIND_TIME, PortCheck, Probed, TakenPort};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -91,10 +92,10 @@ impl Diagnosis {
 
         let rows = rows(target);
         let slow_before = clock::wall().saturating_sub(SLOW.as_secs() * 1000 / 2);
-        let is_slow = |row: &&Row| {
+        let is_slow = |row: &&ChildState| {
             row.state == State::Starting
                 && row.pid.is_some()
-                && from_rfc3339(&row.since).is_some_and(|at| at < slow_before)
+                && row.since.is_some_and(|at| at.0 < slow_before)
         };
 
         let mut advice = Vec::new();
@@ -205,7 +206,7 @@ impl Diagnosis {
         loop {
             let rows = rows(target);
             let mut doubts = Vec::new();
-            let up: Vec<&Row> =
+            let up: Vec<&ChildState> =
                 rows.iter().filter(|row| row.state == State::Up && row.pid.is_some()).collect();
             for port in self.ports.taken_ports(&self.probed(up.iter().copied()), |_| true) {
                 let row = up.iter().find(|row| row.path == port.service.path);
@@ -232,13 +233,13 @@ impl Diagnosis {
     }
 
     /// Returns those of the services that should listen at the address of their probe.
-    fn probed<'r>(&self, rows: impl Iterator<Item = &'r Row>) -> Vec<Probed> {
+    fn probed<'r>(&self, rows: impl Iterator<Item = &'r ChildState>) -> Vec<Probed> {
         let workers = self.plans.iter().flat_map(|plan| &plan.workers);
         let own = workers.filter(|worker| worker.external.is_none());
         let addresses: HashMap<&str, _> =
             own.filter_map(|it| Some((&*it.path, Probed::address_of(it)?))).collect();
 
-        let probed = |row: &Row| {
+        let probed = |row: &ChildState| {
             let address = *addresses.get(ChildPath::new(&row.path).planned())?;
             Some(Probed {
                 path: row.path.clone(),
@@ -252,9 +253,8 @@ impl Diagnosis {
 
     /// Returns the port that the service's probe reaches if it certainly belongs to another
     /// process. The service need not be among the `rows`.
-    fn taken_port(&self, path: &str, rows: &[Row]) -> Option<TakenPort> {
-        let exited =
-            rows.iter().all(|row| row.path != path).then(|| crate::record::view::blank(path));
+    fn taken_port(&self, path: &str, rows: &[ChildState]) -> Option<TakenPort> {
+        let exited = rows.iter().all(|row| row.path != path).then(|| ChildState::blank(path));
         let services = self.probed(rows.iter().chain(&exited));
         self.ports
             .taken_ports(&services, |it| it.path == path)
@@ -368,12 +368,12 @@ fn query<T: serde::de::DeserializeOwned>(target: &Target, route: Route<T>) -> Op
     client.call(client.endpoints().first()?, route).ok()
 }
 
-fn rows(target: &Target) -> Vec<Row> {
+fn rows(target: &Target) -> Vec<ChildState> {
     query(target, routes::rows("")).unwrap_or_default()
 }
 
 /// Returns the recent output of a service's current run.
-fn output(target: &Target, row: &Row) -> Option<Vec<Line>> {
+fn output(target: &Target, row: &ChildState) -> Option<Vec<Line>> {
     let mut lines = query(target, routes::logs(&row.path).with("n", 50))?;
     lines.retain(|line| line.generation == row.generation);
     Some(lines)

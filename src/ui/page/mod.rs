@@ -14,9 +14,10 @@ use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::record::analysis::condition::{Condition, Conditions, Count, ProblemKind, Status};
 use crate::record::analysis::problems::{OpenProblem, Severity};
 use crate::record::format::{self, is_within, leaf, span};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Held, Kind, State};
+use crate::record::state::{Cause, ChildState, Hold};
+use crate::record::view::{Kind, State};
 use crate::util::values::durations::{compact, remaining};
+use crate::util::values::timestamps::Timestamp;
 
 /// The position at which the `pid` column ends.
 const PID_END: usize = 35;
@@ -197,8 +198,8 @@ pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String>
         }
         (Role::Escalated(root), State::Stopped) => format!("gave up on {}", leaf(root)),
         (Role::Escalated(root), State::Parked) => {
-            let next = row.next.as_deref().and_then(format::from_rfc3339);
-            let retry = next.map(|at| format!(", retry in {}", remaining(at.saturating_sub(now))));
+            let retry =
+                row.next.map(|at| format!(", retry in {}", remaining(at.0.saturating_sub(now))));
             format!("parked{}: gave up on {}", retry.unwrap_or_default(), leaf(root))
         }
         (Role::Victim(root), State::Stopped) => format!("down with {}", leaf(root)),
@@ -214,8 +215,7 @@ pub fn clause(sentence: &str) -> String {
 
 /// Describes a row's last change and what it is waiting for, in one clause.
 pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
-    let left =
-        || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
+    let left = || row.next.map(|next| next.0.saturating_sub(now));
     let reason = row.reason.as_deref().unwrap_or_default();
 
     let mut parts: Vec<String> = Vec::new();
@@ -248,9 +248,8 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
         },
         State::Starting | State::Stopping => {
             let doing = if row.state == State::Starting { "starting" } else { "stopping" };
-            let next = row.next.as_deref().and_then(format::from_rfc3339);
-            let doing = match (format::from_rfc3339(&row.since), next) {
-                (Some(since), Some(next)) if next > since => {
+            let doing = match (row.since, row.next) {
+                (Some(Timestamp(since)), Some(Timestamp(next))) if next > since => {
                     let within = remaining(next - since);
                     format!("{doing}, {} of {within}", now.saturating_sub(since) / 1000)
                 }
@@ -333,9 +332,9 @@ pub fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
 }
 
 /// Describes a hold, such as `held by ana until 04:00: "mirror is being moved"`.
-pub fn held_by(held: &Held, zone: i32) -> String {
+pub fn held_by(held: &Hold, zone: i32) -> String {
     let mut text = format!("held by {}", held.by);
-    if let Some(until) = held.until.as_deref().and_then(format::from_rfc3339) {
+    if let Some(Timestamp(until)) = held.until {
         text.push_str(" until ");
         text.push_str(&format::clock(until, zone)[..5]);
     }
@@ -467,8 +466,8 @@ impl Page<'_> {
         let shown = head(&self.style.paint(colour(condition), word));
 
         let is_running = top.state == State::Up && self.leftover_processes.is_none();
-        let right = match format::from_rfc3339(&top.since) {
-            Some(since) if is_running => {
+        let right = match top.since {
+            Some(Timestamp(since)) if is_running => {
                 format!("up {}, {}", compact(self.now.saturating_sub(since)), self.daemon)
             }
             _ => self.daemon.to_owned(),
@@ -580,7 +579,7 @@ impl Page<'_> {
 
     fn table_row(&self, row: &ChildState, depth: usize) -> TableRow {
         let supervisor = row.kind == Kind::Supervisor;
-        let since = format::from_rfc3339(&row.since);
+        let since = row.since.map(|since| since.0);
         let name = leaf(&row.path).to_owned();
         let status = self.status(row);
         let mut reason = part_in_escalation(status, self.now).unwrap_or_else(|| {

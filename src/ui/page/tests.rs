@@ -1,7 +1,7 @@
 use super::*;
 use crate::record::analysis::condition::{Report, RowFault};
 use crate::record::state::samples;
-use crate::record::view::{Limit, Row};
+use crate::record::view::{Held, Limit, Row};
 
 /// 2026-11-21T03:13:20Z.
 const NOW: u64 = 1_795_230_800_000;

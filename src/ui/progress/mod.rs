@@ -12,11 +12,13 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{EventData, External};
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
-use crate::record::view::{Row, State};
+use crate::record::state::ChildState;
+use crate::record::view::State;
 use crate::runtime::apply::What;
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use crate::util::report::{Code, Failure};
+use crate::util::values::timestamps::Timestamp;
 
 /// With this many milliseconds between a stop and a start, the time until readiness could be taken
 /// for a slow start.
@@ -360,7 +362,7 @@ impl ProgressPrinter {
     fn summary(
         &self,
         path: &str,
-        row: Option<&Row>,
+        row: Option<&ChildState>,
         problem: Option<&ApiError>,
         now: u64,
     ) -> String {
@@ -413,8 +415,8 @@ impl ProgressPrinter {
             State::Starting => "is starting".to_owned(),
             State::Stopping => "is stopping".to_owned(),
             State::Parked => "is parked".to_owned(),
-            State::Backoff => match row.next.as_deref().and_then(format::from_rfc3339) {
-                Some(next) => {
+            State::Backoff => match row.next {
+                Some(Timestamp(next)) => {
                     let left = Duration::from_millis(next.saturating_sub(now));
                     format!("is backing off; next attempt in {}", about(left))
                 }

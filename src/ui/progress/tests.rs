@@ -1,6 +1,6 @@
 use super::*;
 use crate::record::Line;
-use crate::record::view::Kind;
+use crate::record::view::{Kind, Row};
 use serde_json::json;
 
 /// 2026-11-21T03:13:20Z.
@@ -57,7 +57,7 @@ fn outcome(row: Row, problem: Option<ApiError>, lines: &[&str]) -> Step {
     Step::Outcome {
         path: row.path.clone(),
         lines: lines.iter().map(line).collect(),
-        row: Some(Box::new(row)),
+        row: Some(Box::new(ChildState::from_row(row))),
         problem,
         cut: None,
         revision: None,

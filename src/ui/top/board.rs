@@ -418,11 +418,10 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::view::blank;
 
     fn board() -> Board {
         let child = |path: &str, kind, cpu| ChildRow {
-            row: ChildState::new(crate::record::view::Row { kind, ..blank(path) }),
+            row: ChildState { kind, ..ChildState::blank(path) },
             verdict: RowCondition::unknown(),
             cpu: Some(cpu),
             memory: None,
@@ -460,7 +459,7 @@ mod tests {
     fn trees_of_a_hung_daemon_stay_visible() {
         let mut board = board();
         let other = ChildRow {
-            row: ChildState::new(blank("other/a")),
+            row: ChildState::blank("other/a"),
             verdict: RowCondition::unknown(),
             cpu: None,
             memory: None,

@@ -9,7 +9,7 @@ use ratatui::widgets::{Paragraph, Row, Table, TableState};
 use super::board::{Board, ChildRow, Mode, Sort};
 use crate::os::clock;
 use crate::record::analysis::condition::{Condition, Count};
-use crate::record::format::{from_rfc3339, line_clock, printable};
+use crate::record::format::{line_clock, printable};
 use crate::record::view::Kind;
 use crate::ui::page;
 use crate::ui::problems;
@@ -236,7 +236,7 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
         let label = shorten(&board.label(child), name_width.saturating_sub(2), marks(board));
         let name =
             Line::from(vec![Span::styled(mark, paint(colour)), Span::raw(" "), label.into()]);
-        let since = from_rfc3339(&child.row.since).map_or(0, |at| clock::wall().saturating_sub(at));
+        let since = child.row.since.map_or(0, |at| clock::wall().saturating_sub(at.0));
         let figures = [
             child.row.pid.map(|pid| pid.to_string()),
             child.cpu.filter(|_| child.row.pid.is_some()).map(|cpu| format!("{cpu:.1}")),
@@ -368,14 +368,13 @@ mod tests {
     use crate::record::analysis::condition::{ProblemKind, RowCondition, RowFault};
     use crate::record::analysis::problems::OpenProblem;
     use crate::record::state::ChildState;
-    use crate::record::view::blank;
 
     #[test]
     fn unknown_cpu_usage_sums_to_zero() {
         let mut board = Board::new(true);
         board.update(
             vec![ChildRow {
-                row: ChildState::new(blank("t/a")),
+                row: ChildState::blank("t/a"),
                 verdict: RowCondition::unknown(),
                 cpu: None,
                 memory: None,
@@ -393,7 +392,7 @@ mod tests {
 
     fn child(path: &str, condition: Condition) -> ChildRow {
         ChildRow {
-            row: ChildState::new(blank(path)),
+            row: ChildState::blank(path),
             verdict: RowCondition { condition, ..RowCondition::unknown() },
             cpu: None,
             memory: None,
@@ -439,7 +438,7 @@ mod tests {
             let mut board = Board::new(true);
             board.update(
                 vec![ChildRow {
-                    row: ChildState::new(blank("größe/mount")),
+                    row: ChildState::blank("größe/mount"),
                     verdict: RowCondition::unknown(),
                     cpu: None,
                     memory: None,

@@ -1,15 +1,54 @@
 //! Formats and parses RFC 3339 timestamps in UTC, as they appear in JSON and in stored files.
 
 use std::cell::RefCell;
+use std::fmt;
 use std::time::Duration;
 
 use jiff::civil::DateTime;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the
 /// year 9999.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The last instant of the year 9999.
 const LATEST: Duration = Duration::new(253_402_300_799, 999_999_999);
+
+/// A time on the wall clock, in milliseconds since the Unix epoch. As text and in JSON, it is an RFC
+/// 3339 timestamp in UTC with milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Timestamp(pub u64);
+
+impl Timestamp {
+    /// Returns `None` if the text is not a timestamp in UTC.
+    pub(crate) fn parse(text: &str) -> Option<Timestamp> {
+        parse(text).map(Timestamp)
+    }
+
+    /// Returns the time that is `by` milliseconds later.
+    pub(crate) fn moved(self, by: i64) -> Timestamp {
+        Timestamp(self.0.saturating_add_signed(by))
+    }
+}
+
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format(Duration::from_millis(self.0), 3))
+    }
+}
+
+impl Serialize for Timestamp {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Timestamp {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        Timestamp::parse(&text)
+            .ok_or_else(|| serde::de::Error::custom(format!("invalid timestamp {text:?}")))
+    }
+}
 
 /// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that
 /// year, because RFC 3339 cannot express it.

@@ -20,8 +20,8 @@ use crate::os::cgroups::pressure::{Pressure, Source};
 use crate::plan::{Check, Health, Probe};
 use crate::record::analysis::condition::{Condition, Conditions};
 use crate::record::analysis::problems::{Severity, Silence};
-use crate::record::state::{Cause, ChildState, Moment, Proof, Wanted};
-use crate::record::view::{self, HealthRecord, Held, Kind, Row, blank};
+use crate::record::state::{Cause, ChildState, Hold, Local, Moment, Proof, Wanted};
+use crate::record::view::{self, HealthRecord, Kind};
 use crate::runtime::probes::health::outage::DependencyOutage;
 use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
 
@@ -160,11 +160,12 @@ impl Service {
 
     fn row(&self) -> ChildState {
         let mut child = running(self.path, Kind::Service);
-        child.entered = Some(Time(self.started));
+        child.local_mut().entered = Time(self.started);
         child.health = Some(self.record.clone());
-        child.proof = Some(Proof { needs_check: self.sign != Sign::StaysBusy, ..Proof::default() });
-        child.held = self.is_held.then(|| Held { by: "ana".to_owned(), text: None, until: None });
-        child.overdue_from = self
+        child.local_mut().proof =
+            Some(Proof { needs_check: self.sign != Sign::StaysBusy, ..Proof::default() });
+        child.held = self.is_held.then(|| Hold { by: "ana".to_owned(), text: None, until: None });
+        child.local_mut().overdue_from = self
             .hangs_since
             .filter(|_| self.sign == Sign::StaysBusy)
             .map(|at| Time(at + BUSY_BOUND));
@@ -173,8 +174,8 @@ impl Service {
 }
 
 fn running(path: &str, kind: Kind) -> ChildState {
-    let row = Row { kind, state: view::State::Up, generation: 1, ..blank(path) };
-    ChildState { entered: Some(Time(0)), ..ChildState::new(row) }
+    let child = ChildState::new(path, kind, view::State::Up);
+    ChildState { generation: 1, local: Some(Local::since(Time(0))), ..child }
 }
 
 struct World {

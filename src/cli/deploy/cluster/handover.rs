@@ -7,7 +7,7 @@ use super::{Backend, Connection};
 use crate::control::client::routes;
 use crate::control::cluster::status::{ClusterStatus, MoveRequest};
 use crate::os::clock;
-use crate::record::format::{from_rfc3339, printable};
+use crate::record::format::printable;
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
 use crate::tools::operations::own_wait::{self, Cancellable};
 use crate::tools::operations::wait::attempts;
@@ -116,7 +116,7 @@ fn follow_wait(connection: &Connection, groups: &[String], known: &mut Option<Op
 /// Warns of the services that have left a wait because their time was up.
 fn report_expired(before: Option<&OpenWait>, now: Option<&OpenWait>) {
     for service in before.iter().flat_map(|wait| &wait.services) {
-        let is_due = from_rfc3339(&service.until).is_some_and(|until| until <= clock::wall());
+        let is_due = service.until.0 <= clock::wall();
         let is_awaited = now.is_some_and(|wait| wait.services.contains(service));
 
         if is_due && !is_awaited && service.reason != WaitReason::Probing {

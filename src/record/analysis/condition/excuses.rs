@@ -35,8 +35,9 @@ pub(super) enum Excuse {
 impl Forest<'_> {
     pub(super) fn excuse(&self, at: usize) -> Option<Excuse> {
         let child = &*self.nodes[at].row;
-        let is_first_attempt =
-            child.kind != Kind::Supervisor && child.next.is_some() && child.failing_since.is_none();
+        let is_first_attempt = child.kind != Kind::Supervisor
+            && child.next.is_some()
+            && child.failing_since().is_none();
 
         match child.state {
             _ if child.wanted == Wanted::Down => Some(Excuse::Stopped),
@@ -64,7 +65,7 @@ impl Forest<'_> {
     /// Returns by how much a service has exceeded its bound for being busy or drained, once that is
     /// a problem.
     pub(super) fn time_overdue(&self, child: &ChildState) -> Option<Duration> {
-        Some(self.now.monotonic.since(child.overdue_from?)).filter(|time| *time >= PROBLEM_AFTER)
+        Some(self.now.monotonic.since(child.overdue_from()?)).filter(|time| *time >= PROBLEM_AFTER)
     }
 }
 

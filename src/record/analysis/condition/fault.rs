@@ -15,7 +15,7 @@ use super::excuses::Excuse;
 use super::rules::{
     Forest, awaited_dependency, describe_stranded, drained_for, failing_checks, has_finished,
 };
-use crate::record::format::{from_rfc3339, parent};
+use crate::record::format::parent;
 use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
 use crate::util::sort::StableSort;
@@ -130,7 +130,7 @@ pub(super) const SPECIFIC_RULES: [Rule; 12] = [
         it.child.job.as_ref().is_some_and(|job| job.missed.is_some() && !job.miss_planned)
     }),
     (ProblemKind::JobSkipped, |it| it.child.job_skip().is_some()),
-    (ProblemKind::Parked, |it| it.child.state == State::Parked && !it.child.is_temporary),
+    (ProblemKind::Parked, |it| it.child.state == State::Parked && !it.child.is_temporary()),
     (ProblemKind::TreeEnded, |it| it.is_left_down() && parent(&it.child.path).is_none()),
     (ProblemKind::Ended, |it| it.is_left_down() && parent(&it.child.path).is_some()),
     (ProblemKind::LeftDrained, |it| {
@@ -150,7 +150,7 @@ pub(super) const SPECIFIC_RULES: [Rule; 12] = [
 impl Suspect<'_> {
     fn is_left_down(&self) -> bool {
         match self.child.state {
-            State::Parked => self.child.is_temporary,
+            State::Parked => self.child.is_temporary(),
             State::Stopping | State::Stopped | State::Waiting => self.condition == Failed,
             _ => false,
         }
@@ -240,13 +240,14 @@ impl Forest<'_> {
 
         for mut fault in faults {
             let node = self.by_path.get(&fault.path).map(|&at| &self.nodes[at]);
-            let Some(node) = node.filter(|node| node.row.parked_pool != 0) else {
+            let pool = node.and_then(|node| node.row.local.as_ref()).map_or(0, |it| it.parked_pool);
+            let (Some(node), 1..) = (node, pool) else {
                 merged.push(fault);
                 continue;
             };
 
             let row = &*node.row;
-            let known = pools.entry((node.parent, row.parked_pool)).or_default();
+            let known = pools.entry((node.parent, pool)).or_default();
             let is_alike = |at: usize| {
                 merged[at].kind == fault.kind && merged[at].root_cause == fault.root_cause
             };
@@ -257,7 +258,7 @@ impl Forest<'_> {
             };
 
             let shared = &mut merged[*at];
-            if row.entered < first.entered {
+            if row.entered() < first.entered() {
                 *first = row;
                 std::mem::swap(shared, &mut fault);
             }
@@ -328,8 +329,8 @@ impl Forest<'_> {
     }
 
     fn is_due_within(&self, job: &ChildState, time: Duration) -> bool {
-        let due = job.next.as_deref().and_then(from_rfc3339);
-        due.is_some_and(|due| Duration::from_millis(due.saturating_sub(self.now.wall)) <= time)
+        job.next
+            .is_some_and(|due| Duration::from_millis(due.0.saturating_sub(self.now.wall)) <= time)
     }
 
     /// Returns for how long a root has been down without an excuse. `followers` are the children
@@ -413,7 +414,8 @@ impl Forest<'_> {
         };
 
         let root = self.root_cause(at);
-        let proof = self.by_path.get(&root.path).and_then(|&culprit| self.nodes[culprit].row.proof);
+        let proof =
+            self.by_path.get(&root.path).and_then(|&culprit| self.nodes[culprit].row.proof());
         let is_culprits_outage =
             verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
         let is_affected =
@@ -457,7 +459,7 @@ impl Forest<'_> {
         }
 
         let age = child.age(self.now);
-        let failing = child.failing_since.map(|since| self.now.monotonic.since(since));
+        let failing = child.failing_since().map(|since| self.now.monotonic.since(since));
         let is_supervisor = child.kind == Kind::Supervisor;
 
         match child.state {
@@ -495,7 +497,7 @@ impl Forest<'_> {
         let (path, _) = self.nodes[supervisor].row.cause()?.culprit()?;
         let at = *self.by_path.get(path)?;
 
-        self.nodes[at].row.failing_since.and(self.time_down(at))
+        self.nodes[at].row.failing_since().and(self.time_down(at))
     }
 }
 
@@ -530,7 +532,7 @@ fn next_step(child: &ChildState, condition: Condition, culprit: &str) -> String 
         condition == Stopped || matches!(child.cause(), Some(Cause::DroppedWith { .. }));
     let is_hanging = matches!(child.state, State::Starting | State::Stopping)
         && child.pid.is_some()
-        && child.failing_since.is_none();
+        && child.failing_since().is_none();
 
     if let Some(path) = child.dependency_to_start() {
         format!("woodward start {path}")

@@ -3,19 +3,21 @@
 
 use std::borrow::Cow;
 
-use woodward_engine::Time;
+use woodward_engine::{Exit, Time};
 
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
 use super::{Certainty, Condition, Conditions, ProblemKind, Report, RowFault};
 use crate::record::state::{
-    Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, StoppedFor, Wanted,
+    Cause, ChildState, Delayed, Hold, JobState, LastRun, Local, Moment, Proof, RootCause,
+    StoppedFor, Wanted,
 };
 use crate::record::view::State::{
     self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting,
 };
-use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
+use crate::record::view::{HealthRecord, Kind};
 use crate::record::waits::Protection;
+use crate::util::values::timestamps::Timestamp;
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 const DAY: u64 = 86_400;
@@ -23,14 +25,14 @@ const DAY: u64 = 86_400;
 /// Paths that end with a slash are supervisors.
 fn child(path: &str, state: State) -> ChildState {
     let kind = if path.ends_with('/') { Kind::Supervisor } else { Kind::Service };
-    let row = Row { kind, state, generation: 1, ..blank(path.trim_end_matches('/')) };
+    let child = ChildState::new(path.trim_end_matches('/'), kind, state);
 
-    ChildState { entered: Some(Time(0)), ..ChildState::new(row) }
+    ChildState { generation: 1, local: Some(Local::since(Time(0))), ..child }
 }
 
 fn because(path: &str, state: State, cause: Cause) -> ChildState {
     let mut child = child(path, state);
-    child.failing_since = cause.is_failure().then_some(Time(0));
+    child.local_mut().failing_since = cause.is_failure().then_some(Time(0));
     child.set_cause(Some(cause));
     child
 }
@@ -60,11 +62,17 @@ fn with(mut child: ChildState, change: fn(&mut ChildState)) -> ChildState {
 }
 
 fn with_timeout(child: ChildState) -> ChildState {
-    with(child, |child| child.next = Some("2100-01-01T00:00:00.000Z".to_owned()))
+    with(child, |child| child.next = Some(Timestamp(4_102_444_800_000)))
 }
 
-fn entered(second: u64, child: ChildState) -> ChildState {
-    ChildState { entered: Some(Time(second * 1000)), ..child }
+fn entered(second: u64, mut child: ChildState) -> ChildState {
+    child.local_mut().entered = Time(second * 1000);
+    child
+}
+
+fn failing_since(second: u64, mut child: ChildState) -> ChildState {
+    child.local_mut().failing_since = Some(Time(second * 1000));
+    child
 }
 
 /// Returns a running tree in which `t/app` waits for `t/db`.
@@ -99,7 +107,10 @@ fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
     vec![
         (Some("parked"), behind(because("t/db", Parked, CRASH))),
         (Some("ended"), behind(because("t/db", Stopped, CRASH))),
-        (Some("ended"), behind(with(because("t/db", Parked, CRASH), |db| db.is_temporary = true))),
+        (
+            Some("ended"),
+            behind(with(because("t/db", Parked, CRASH), |db| db.local_mut().is_temporary = true)),
+        ),
         (Some("restart"), behind(because("t/db", Backoff, CRASH))),
         (
             Some("sick"),
@@ -178,7 +189,7 @@ fn the_general_rule_reports_each_outage_without_its_specific_rule() {
 #[test]
 fn planned_work_is_never_a_problem() {
     let hold: fn(&mut ChildState) =
-        |it| it.held = Some(Held { by: "ana".to_owned(), text: None, until: None });
+        |it| it.held = Some(Hold { by: "ana".to_owned(), text: None, until: None });
     let miss: fn(&mut ChildState) = |job| {
         job.set_job(JobState {
             missed: Some("missed a run".to_owned()),
@@ -190,7 +201,7 @@ fn planned_work_is_never_a_problem() {
     for tree in [
         behind(stopped("t/db", Stopped)),
         behind(stopped("t/db", Stopping)),
-        behind(ChildState::new(Row { manual: true, ..blank("t/db") })),
+        behind(ChildState { manual: true, wanted: Wanted::Down, ..ChildState::blank("t/db") }),
         behind(with(because("t/db", Stopped, CRASH), hold)),
         behind(with_timeout(child("t/db", Starting))),
         behind(with_timeout(because("t/db", Stopping, Cause::Restarted { operator: None }))),
@@ -228,10 +239,7 @@ fn planned_work_is_never_a_problem() {
 
 #[test]
 fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
-    let group = |state| ChildState {
-        failing_since: Some(Time(299_000)),
-        ..gave_up("t/g/", state, "t/g/db")
-    };
+    let group = |state| failing_since(299, gave_up("t/g/", state, "t/g/db"));
     let db = |state| entered(299, because("t/g/db", state, CRASH));
 
     for (group, db) in [
@@ -269,12 +277,12 @@ fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
     for (kind, mut db) in [
         ("sick", unhealthy(|record| record.count_check(false))),
         ("sick", unhealthy(|record| record.count_not_run("no memory"))),
-        ("busy_overdue", with(child("t/db", Up), |db| db.overdue_from = Some(Time(0)))),
+        ("busy_overdue", with(child("t/db", Up), |db| db.local_mut().overdue_from = Some(Time(0)))),
         (
             "busy_overdue",
             with(child("t/backup", Up), |job| {
                 job.set_job(JobState { schedule: "12:00".to_owned(), ..JobState::default() });
-                job.overdue_from = Some(Time(0));
+                job.local_mut().overdue_from = Some(Time(0));
             }),
         ),
     ] {
@@ -285,7 +293,7 @@ fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
             assert_eq!((fault.kind.name(), fault.is_failure), (kind, is_critical));
         }
 
-        db.held = Some(Held { by: "ana".to_owned(), text: None, until: None });
+        db.held = Some(Hold { by: "ana".to_owned(), text: None, until: None });
         assert_eq!(faults(&[child("t/", Up), db], DAY), []);
     }
 }
@@ -339,9 +347,10 @@ fn an_excused_check_degrades_its_service_in_every_state_of_the_dependency() {
 
 #[test]
 fn a_hang_is_not_called_a_crash_and_a_service_that_is_tried_again_needs_no_start() {
-    let mut app = with(waits("t/app", "t/db"), |app| app.has_failed_by_itself = true);
-    app.exit = Some("SIGTERM".to_owned());
-    app.earlier_cause = Some(Box::new(Cause::Unhealthy { detail: Some("no answer".to_owned()) }));
+    let mut app = with(waits("t/app", "t/db"), |app| app.local_mut().has_failed_by_itself = true);
+    app.exit = Some(Exit::Signal(libc::SIGTERM));
+    app.local_mut().earlier_cause =
+        Some(Box::new(Cause::Unhealthy { detail: Some("no answer".to_owned()) }));
     let fault = |app| faults(&[child("t/", Up), stopped("t/db", Stopped), app], 1).remove(0);
 
     let cause =
@@ -351,7 +360,8 @@ fn a_hang_is_not_called_a_crash_and_a_service_that_is_tried_again_needs_no_start
 }
 
 fn stopped_for(failed: &str, mut sibling: ChildState) -> ChildState {
-    sibling.stopped_for = Some(Box::new(StoppedFor { failed: failed.to_owned(), since: Time(0) }));
+    sibling.local_mut().stopped_for =
+        Some(Box::new(StoppedFor { failed: failed.to_owned(), since: Time(0) }));
     sibling
 }
 
@@ -383,7 +393,7 @@ fn a_stopped_sibling_that_an_operators_stop_keeps_down_is_a_problem_after_a_minu
 #[test]
 fn a_stopped_sibling_shares_the_excuse_of_the_failed_service_or_has_its_own() {
     let held = with(waits("t/b", "t/lamp"), |it| {
-        it.held = Some(Held { by: "ana".to_owned(), text: None, until: None })
+        it.held = Some(Hold { by: "ana".to_owned(), text: None, until: None })
     });
 
     for (a, b) in [
@@ -446,10 +456,8 @@ fn a_tree_without_its_woodward_is_one_critical_problem() {
 
 #[test]
 fn devices_that_are_lost_within_seconds_become_problems_together() {
-    let device = |n: u64| ChildState {
-        failing_since: Some(Time(n * 1000)),
-        ..because(&format!("t/{n}"), Starting, Cause::ExternalDown)
-    };
+    let device =
+        |n: u64| failing_since(n, because(&format!("t/{n}"), Starting, Cause::ExternalDown));
     let tree: Vec<ChildState> =
         [child("t/", Up)].into_iter().chain((0..10).chain([40]).map(device)).collect();
     let critical = |second| faults(&tree, second).iter().filter(|fault| fault.is_failure).count();
@@ -462,7 +470,8 @@ fn devices_that_are_lost_within_seconds_become_problems_together() {
 fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
     let proof =
         Proof { uptime: std::time::Duration::from_secs(40), is_looping: true, ..Proof::default() };
-    let db = ChildState { proof: Some(proof), ..entered(20, because("t/db", Up, CRASH)) };
+    let mut db = entered(20, because("t/db", Up, CRASH));
+    db.local_mut().proof = Some(proof);
     let found = |db: &ChildState, second| -> Vec<bool> {
         faults(&[child("t/", Up), db.clone()], second)
             .iter()
@@ -472,7 +481,8 @@ fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
     assert_eq!([found(&db, 21), found(&db, 59), found(&db, 60)], [vec![true], vec![true], vec![]]);
 
     let record = HealthRecord::default();
-    let mut checked = ChildState { proof: Some(Proof { needs_check: true, ..proof }), ..db };
+    let mut checked = db;
+    checked.local_mut().proof = Some(Proof { needs_check: true, ..proof });
     checked.health = Some(record.clone());
     assert_eq!(found(&checked, DAY), [true]);
     record.count_check(true);
@@ -482,7 +492,10 @@ fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
 #[test]
 fn a_crash_loop_stays_critical_while_it_waits_for_its_siblings() {
     let proof = Some(Proof { is_looping: true, ..Proof::default() });
-    let looping = |row: ChildState| ChildState { proof, failing_since: Some(Time(0)), ..row };
+    let looping = |mut row: ChildState| {
+        row.local_mut().proof = proof;
+        failing_since(0, row)
+    };
     let found = |other: ChildState, a: ChildState| -> Vec<(String, ProblemKind, bool)> {
         let faults = faults(&[child("t/", Up), other, looping(a)], 5);
         let own = faults.into_iter().filter(|fault| fault.stopped_for.is_none());
@@ -498,7 +511,7 @@ fn a_crash_loop_stays_critical_while_it_waits_for_its_siblings() {
 
 #[test]
 fn a_stop_does_not_excuse_an_exit_that_it_does_not_explain() {
-    let app = with(waits("t/app", "t/db"), |app| app.has_failed_by_itself = true);
+    let app = with(waits("t/app", "t/db"), |app| app.local_mut().has_failed_by_itself = true);
     let faults = |db| faults(&[child("t/", Up), db, app.clone()], 1);
 
     let [fault] = &faults(stopped("t/db", Stopped))[..] else { panic!("there is one fault") };
@@ -523,7 +536,7 @@ fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
     job.set_job(JobState { missed, blamed_dependency, ..JobState::default() });
     let faults = |db, due_in: u64| {
         let mut job = job.clone();
-        job.next = Some(crate::record::format::rfc3339(at(0).wall + due_in * 1000));
+        job.next = Some(Timestamp(at(0).wall + due_in * 1000));
         faults(&[child("t/", Up), db, job], 1)
     };
 

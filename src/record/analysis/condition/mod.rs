@@ -27,7 +27,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::record::state::{Cause, ChildState, Moment, RootCause};
-use crate::record::view::{Kind, Row, State};
+use crate::record::view::{Kind, State};
 pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
 pub(crate) use kind::ProblemKind;
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
@@ -224,7 +224,7 @@ impl Conditions {
     }
 
     /// Returns the verdict for one of the rows that these conditions were computed from.
-    pub(crate) fn get(&self, row: &Row) -> &RowCondition {
+    pub(crate) fn get(&self, row: &ChildState) -> &RowCondition {
         self.0.get(&row.path).unwrap_or(plain_verdict(row.state))
     }
 }

@@ -153,10 +153,11 @@ impl Forest<'_> {
         }
 
         if row.state == State::Waiting && condition == Condition::Degraded {
-            return own(row.earlier_cause.as_deref().cloned(), false);
+            return own(row.earlier_cause().cloned(), false);
         }
 
-        let has_failed = row.failing_since.is_some() || row.cause().is_some_and(Cause::is_failure);
+        let has_failed =
+            row.failing_since().is_some() || row.cause().is_some_and(Cause::is_failure);
         let is_orderly = condition == Condition::Starting && !has_failed;
         let is_planned = is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned);
         own(row.cause().cloned(), is_planned)

@@ -19,7 +19,7 @@ impl Forest<'_> {
         let mut by_failure = HashMap::new();
 
         for (at, node) in self.nodes.iter().enumerate() {
-            let Some(stop) = node.row.stopped_for.as_deref() else { continue };
+            let Some(stop) = node.row.stopped_for() else { continue };
             let Some(mut fault) = self.sibling_fault(at, stop) else { continue };
 
             let position = *by_failure.entry(&stop.failed).or_insert(faults.len());

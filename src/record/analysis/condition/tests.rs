@@ -1,7 +1,7 @@
 use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use super::*;
 use crate::record::format::rfc3339;
-use crate::record::view::{Health, HealthRecord, Held, Limit};
+use crate::record::view::{Health, HealthRecord, Held, Limit, Row};
 
 const NOW: u64 = 1_795_230_800_000;
 
@@ -70,7 +70,10 @@ fn a_chain_of_dependents_fails_with_its_dependency_in_any_order() {
         [Degraded, Starting, Starting, Degraded]
     );
     let report = Report::assess(parked.to_vec(), NOW);
-    assert_eq!(report.conditions.get(&parked[0]).reason, "t/db has failed. It is parked: exit 1.");
+    assert_eq!(
+        report.conditions.get(&report.rows[0]).reason,
+        "t/db has failed. It is parked: exit 1."
+    );
 }
 
 #[test]
@@ -111,20 +114,20 @@ fn counts_cover_nested_services_and_leave_out_manual_ones() {
         Row { manual: true, ..row("t/c", State::Stopped, "") },
         row("t/d", State::Done, ""),
     ];
-    let report = Report::assess(rows.clone(), NOW);
-    assert_eq!(report.conditions.get(&rows[0]).services, Some(Count { up: 2, total: 3 }));
+    let report = Report::assess(rows, NOW);
+    assert_eq!(report.conditions.get(&report.rows[0]).services, Some(Count { up: 2, total: 3 }));
     assert_eq!(Count::for_rows(&report.rows), Count { up: 2, total: 3 });
 }
 
 #[test]
 fn a_client_displays_reported_conditions() {
     let rows = vec![row("t/", State::Up, ""), row("t/a", State::Parked, "exit 1")];
-    let expected = Report::assess(rows.clone(), NOW);
+    let expected = Report::assess(rows, NOW);
     let read = |text: String| serde_json::from_str::<Report>(&text).expect("the JSON is valid");
     let text = serde_json::to_string(&expected).unwrap();
     assert_eq!(read(text.clone()), expected);
     assert_eq!(
-        read(text.replace("\"failed\"", "\"novel\"")).conditions.get(&rows[1]).condition,
+        read(text.replace("\"failed\"", "\"novel\"")).conditions.get(&expected.rows[1]).condition,
         Unknown
     );
 }

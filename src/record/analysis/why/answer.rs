@@ -7,9 +7,9 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::events::typed::EventData;
-use crate::record::format::{self, clock, from_rfc3339, is_within, parent};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Held, State};
+use crate::record::format::{self, clock, is_within, parent};
+use crate::record::state::{Cause, ChildState, Hold};
+use crate::record::view::State;
 
 /// Returns what happened to the path and why, with full paths.
 pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
@@ -113,7 +113,7 @@ fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Op
 
     let is_mentioned = match row.state {
         // The dependency only delays the restart.
-        State::Waiting if row.has_failed_by_itself => true,
+        State::Waiting if row.has_failed_by_itself() => true,
         State::Waiting => {
             root.cause.is_none() && row.waits_for.as_ref().is_none_or(|other| *other == root.path)
         }
@@ -229,15 +229,15 @@ fn unhealthy_dependency(event: &FactLine) -> Option<&str> {
 
 /// Describes why a waiting child is down.
 fn describe_last_change(row: &ChildState) -> String {
-    match (row.earlier_cause.as_deref(), &row.stopped_for) {
+    match (row.earlier_cause(), row.stopped_for()) {
         (Some(Cause::Unhealthy { detail: Some(detail) }), _) => {
             format!("has failed its health check ({detail})")
         }
         (Some(Cause::Unhealthy { .. }), _) => "has failed its health check".to_owned(),
-        (Some(Cause::NotReady { .. }), _) if row.has_failed_by_itself => {
+        (Some(Cause::NotReady { .. }), _) if row.has_failed_by_itself() => {
             "was not ready in time".to_owned()
         }
-        _ if row.has_failed_by_itself => "has crashed".to_owned(),
+        _ if row.has_failed_by_itself() => "has crashed".to_owned(),
         (_, Some(stop)) => format!("was stopped when {} failed", stop.failed),
         _ => "has not started".to_owned(),
     }
@@ -299,15 +299,15 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
 }
 
 /// Returns the nearest hold at or above a path, with the path that it was set on.
-pub(super) fn nearest_hold<'a>(known: &Present<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
+pub(super) fn nearest_hold<'a>(known: &Present<'a>, path: &str) -> Option<(&'a str, &'a Hold)> {
     let above = known.rows.iter().filter(|row| is_within(path, &row.path));
     above.filter_map(|row| Some((row.path.as_str(), row.held.as_ref()?))).next_back()
 }
 
 /// Returns a suffix such as ` by ana until 04:00: "mirror is being moved"`.
-pub(super) fn describe_hold(held: &Held, zone: i32) -> String {
-    let until = held.until.as_deref().and_then(from_rfc3339);
-    let until = until.map(|at| format!(" until {}", &clock(at, zone)[..5])).unwrap_or_default();
+pub(super) fn describe_hold(held: &Hold, zone: i32) -> String {
+    let until =
+        held.until.map(|at| format!(" until {}", &clock(at.0, zone)[..5])).unwrap_or_default();
     let text = held.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
     let by = if held.by.is_empty() { String::new() } else { format!(" by {}", held.by) };
     format!("{by}{until}{text}")

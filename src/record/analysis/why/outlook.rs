@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::Present;
 use super::answer::{describe_hold, nearest_hold, state_name};
 use crate::record::analysis::condition::Condition;
-use crate::record::format::{about, from_rfc3339, is_within, parent, span};
+use crate::record::format::{about, is_within, parent, span};
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
 pub(super) fn now(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
-    let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
+    let since = row.since.map(|at| known.now.saturating_sub(at.0));
 
     if let Some(schedule) = row.schedule() {
         let state = if row.state == State::Up { "running" } else { "idle" };
@@ -118,7 +118,7 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let Some(path) = path_to_start(known, row) else { return forecast(known) };
 
-    if row.state == State::Waiting && row.has_failed_by_itself {
+    if row.state == State::Waiting && row.has_failed_by_itself() {
         if let Some(left) = time_left(known, row) {
             return Some(format!(
                 "it is started again in {left}, even if its dependency stays down"
@@ -161,7 +161,7 @@ fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
     // Supervisors precede their children, so the first match is the highest.
     let highest =
         known.rows.iter().find(|other| is_within(&root.path, &other.path) && has_failed(other))?;
-    Some(&highest.row.path)
+    Some(&highest.path)
 }
 
 /// Returns when a job runs next, or what is left of the restart limit. Only the engine knows what
@@ -169,7 +169,7 @@ fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
 fn forecast(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if row.schedule().is_some() {
-        let due = from_rfc3339(row.next.as_deref()?)?;
+        let due = row.next?.0;
         let when = crate::record::format::stamp(due, known.zone);
         return Some(if due > known.now {
             format!("runs at {when}, in {}", time_left(known, row)?)
@@ -204,6 +204,6 @@ fn forecast(known: &Present<'_>) -> Option<String> {
 
 /// Returns the time until the current backoff, parking period or readiness timeout ends.
 fn time_left(known: &Present<'_>, row: &ChildState) -> Option<String> {
-    let next = from_rfc3339(row.next.as_deref()?)?;
+    let next = row.next?.0;
     Some(about(Duration::from_millis(next.saturating_sub(known.now))))
 }

@@ -14,7 +14,7 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed;
-use crate::record::format::{self, about, from_rfc3339, is_within, rfc3339, span};
+use crate::record::format::{self, about, is_within, span};
 use crate::record::state::Delayed;
 use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
 use crate::runtime::Impact;
@@ -24,6 +24,7 @@ use crate::runtime::probes::busy::{
     Cancellation, Interruption, Operation, Proceeding, Update, WaitPreview, cancelled,
 };
 use crate::util::task::spawn;
+use crate::util::values::timestamps::Timestamp;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum
 /// uptime.
@@ -362,7 +363,7 @@ impl Dispatcher {
                 path: service.path.to_string(),
                 host: None,
                 reason,
-                until: rfc3339(until),
+                until: Timestamp(until),
             };
             let slow_at = pending.wait.since() + QUICK_DRAIN;
             if reason == WaitReason::Draining && now < slow_at {
@@ -387,7 +388,7 @@ impl Dispatcher {
         pending.was_delayed = true;
 
         let what = &pending.interruption;
-        let left = from_rfc3339(&service.until).unwrap_or_default().saturating_sub(clock::wall());
+        let left = service.until.0.saturating_sub(clock::wall());
         let left = about(Duration::from_millis(left));
         let text = format!("{}; {what} waits for it, for at most {left}", service.reason.text());
 

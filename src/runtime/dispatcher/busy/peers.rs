@@ -12,7 +12,7 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::EventData;
-use crate::record::format::{is_within, rfc3339};
+use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, WaitReason};
 use crate::runtime::Who;
@@ -22,6 +22,7 @@ use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
 use crate::runtime::hosts::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
 use crate::runtime::probes::busy::wait::Wait;
 use crate::runtime::probes::busy::{Interruption, Operation, Update};
+use crate::util::values::timestamps::Timestamp;
 
 /// The most services that a claim names for one operation, which bounds the size of its key in
 /// etcd.
@@ -89,7 +90,7 @@ impl Dispatcher {
             path: printable(path),
             host: Some(printable(host)),
             reason: WaitReason::Probing,
-            until: rfc3339(until),
+            until: Timestamp(until),
         };
 
         // An operation of the previous daemon is known to have had a reason to wait.
@@ -124,7 +125,7 @@ impl Dispatcher {
                     path: printable(&service.path),
                     host: Some(printable(service.host.as_deref().unwrap_or(host))),
                     reason: service.reason,
-                    until: printable(&service.until),
+                    until: service.until,
                 }));
             }
 

@@ -7,13 +7,13 @@ use woodward_engine::{Gen, Time};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{EventData, Marks};
-use crate::record::format::rfc3339;
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
 use crate::runtime::probes::busy::wait::Wait;
 use crate::runtime::probes::busy::{
     Interruption, Operation, Proceeding, SavedWait, Update, Updates,
 };
+use crate::util::values::timestamps::Timestamp;
 
 pub(in crate::runtime::dispatcher) struct PendingOperation {
     pub id: String,
@@ -154,8 +154,8 @@ impl PendingOperation {
             } else {
                 WaitState::Waiting
             },
-            since: rfc3339(self.requested.wall),
-            until: services.iter().map(|service| &service.until).max().cloned(),
+            since: Timestamp(self.requested.wall),
+            until: services.iter().map(|service| service.until).max(),
             services,
             can_cancel: self.can_cancel(),
             error: None,

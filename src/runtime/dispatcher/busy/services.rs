@@ -114,8 +114,10 @@ impl BusyServices {
                     view::State::Up | view::State::Starting | view::State::Stopping
                 ) {
                     child.is_busy = is_busy;
-                    child.overdue_from =
-                        self.services.get(&generation).and_then(|it| it.overdue_from);
+                    if let Some(local) = &mut child.local {
+                        local.overdue_from =
+                            self.services.get(&generation).and_then(|it| it.overdue_from);
+                    }
                     child.delayed = delayed.cloned().map(Box::new);
                     child.protection = protection.map(Box::new);
                 }

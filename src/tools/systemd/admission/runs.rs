@@ -10,7 +10,6 @@ use std::process::ExitCode;
 use super::job::StartJob;
 use super::{Args, FAILED, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
 use crate::os::{clock, sidecar};
-use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun};
 use crate::runtime::systemd::properties::ActiveState;
 use crate::tools::systemd::installed::exits::cause_of;
@@ -18,6 +17,7 @@ use crate::units::native::gate::Admission;
 use crate::units::native::guards::MISSED;
 use crate::util::atomic_file;
 use crate::util::report::print_stderr;
+use crate::util::values::timestamps::Timestamp;
 
 /// Runs `units needs`: fails the run of a job unless the unit in the last argument is active.
 pub(crate) fn needs(args: &Args) -> ExitCode {
@@ -102,7 +102,7 @@ impl Supervisor {
     pub(super) fn record_run(&self, unit: &str, run: LastRun) {
         self.update_job(unit, |job| {
             if run == LastRun::Succeeded {
-                job.last_success = Some(rfc3339(clock::wall()));
+                job.last_success = Some(Timestamp(clock::wall()));
             }
             job.last_run = Some(run.clone());
             job.missed = None;

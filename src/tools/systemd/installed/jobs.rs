@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::{Installed, Node, runtime_directory};
-use crate::record::format::rfc3339;
 use crate::record::state::{JobState, LastRun};
 use crate::tools::systemd::admission::runs;
+use crate::util::values::timestamps::Timestamp;
 
 impl Installed {
     /// Returns when each timer is next due, by the name of the timer.
-    pub(super) fn due_times(&self) -> HashMap<String, String> {
+    pub(super) fn due_times(&self) -> HashMap<String, Timestamp> {
         let timers: Vec<&str> = self.nodes.iter().filter_map(timer_of).collect();
         if timers.is_empty() {
             return HashMap::new();
@@ -25,7 +25,7 @@ impl Installed {
             let name = timer["unit"].as_str().filter(|name| timers.contains(name))?;
             let microseconds =
                 timer["next"].as_u64().filter(|next| ![0, u64::MAX].contains(next))?;
-            Some((name.to_owned(), rfc3339(microseconds / 1000)))
+            Some((name.to_owned(), Timestamp(microseconds / 1000)))
         };
         listed.iter().filter_map(due).collect()
     }

@@ -8,13 +8,14 @@ use woodward_engine::Time;
 use super::jobs::timer_of;
 use super::{Installed, Node, Role, daemon_of, exits, runtime_directory};
 use crate::plan::ChildPath;
-use crate::record::format::{is_within, parent, rfc3339};
-use crate::record::state::{Cause, ChildState, LastRun, Moment, STEADY_AFTER, Wanted};
-use crate::record::view::{Kind, State, blank};
+use crate::record::format::{is_within, parent};
+use crate::record::state::{Cause, ChildState, LastRun, Local, Moment, STEADY_AFTER, Wanted};
+use crate::record::view::{Kind, State};
 use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::tools::systemd::admission::{kept_down, launch, parking, stops, waiting};
 use crate::tools::systemd::ready::health;
 use crate::util::report::{Code, Failure};
+use crate::util::values::timestamps::Timestamp;
 
 const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
     ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\
@@ -77,7 +78,7 @@ impl Installed {
             self.add_failed_launch(node, unit, &mut child)?;
             self.add_auxiliaries(node, &states, &mut child);
             if let Some(timer) = timer_of(node) {
-                child.row.next = due_times.get(timer).cloned();
+                child.next = due_times.get(timer).copied();
             }
 
             self.add_cause_from_journal(node, &mut child, now, &mut journal_queries);
@@ -86,7 +87,7 @@ impl Installed {
             if child.is_stopped_by_operator()
                 && node.started_through.iter().any(|it| disabled.contains(it))
             {
-                child.row.manual = true;
+                child.manual = true;
                 child.set_cause(Some(Cause::Manual));
             }
 
@@ -102,7 +103,7 @@ impl Installed {
             if matches!(child.state, State::Waiting | State::Starting)
                 && unit.active_state().is_down()
             {
-                let awaited = child.row.waits_for.as_deref();
+                let awaited = child.waits_for.as_deref();
                 let others = ChildPath::new(&node.path).with_ancestors().chain(awaited);
                 let last_start =
                     others.filter_map(|path| starts.get(path).copied()).max().unwrap_or(0);
@@ -125,7 +126,7 @@ impl Installed {
                 && child.state == State::Stopped
             {
                 child.wanted = *wanted;
-                child.row.manual |= *wanted == Wanted::Down;
+                child.manual |= *wanted == Wanted::Down;
                 child.set_cause(Some(Cause::StoppedWith { path: (*above).to_owned() }));
             }
             if node.is_supervisor() && matches!(child.state, State::Stopped | State::Parked) {
@@ -192,8 +193,7 @@ impl Installed {
 
         // The daemon does not know that its tree is an instance of a template.
         let root = ChildPath::new(&node.path).tree();
-        for child in &mut rows {
-            let row = &mut child.row;
+        for row in &mut rows {
             let set_root = |path: &mut String| {
                 path.replace_range(..path.find('/').unwrap_or(path.len()), root)
             };
@@ -236,7 +236,7 @@ impl Installed {
         let name = triggered.filter(|name| name.contains(".retry@")).take(1);
         let is_unmounted =
             launch::required_mounts(unit).iter().any(|it| launch::describe_mount(it) == detail);
-        child.row.state = match self.manager().properties("ActiveState,Job", name)?.first() {
+        child.state = match self.manager().properties("ActiveState,Job", name)?.first() {
             _ if is_unmounted => State::Parked,
             Some(retry) if retry.has_job() => State::Starting,
             Some(retry)
@@ -255,7 +255,7 @@ impl Installed {
             _ => State::Parked,
         };
 
-        child.row.manual = false;
+        child.manual = false;
         child.wanted = Wanted::Running;
         child.set_cause((child.state != State::Starting).then_some(Cause::StartFailed { detail }));
         Ok(())
@@ -276,7 +276,7 @@ impl Installed {
         if is_down
             && trigger.and_then(|name| states.get(&**name)).is_some_and(|unit| unit.has_job())
         {
-            child.row.state = State::Starting;
+            child.state = State::Starting;
             child.wanted = Wanted::Running;
             child.set_cause(None);
         } else if node.role == Role::Job && (is_armed || !is_down) {
@@ -287,16 +287,16 @@ impl Installed {
                     .then_some(LastRun::Succeeded),
             };
 
-            child.row.state = if is_down { State::Done } else { State::Up };
+            child.state = if is_down { State::Done } else { State::Up };
             child.set_job(self.job_state(node, last_run));
         } else if child.state == State::Stopped && is_armed {
-            child.row.state = State::Up;
+            child.state = State::Up;
             child.wanted = Wanted::Idle;
             child.set_cause(None);
         } else if is_down
             && let Some(failed) = node.auxiliaries.iter().find(|name| is(name, ActiveState::Failed))
         {
-            child.row.state = State::Parked;
+            child.state = State::Parked;
             child.wanted = Wanted::Running;
             child.set_cause(Some(Cause::StartFailed { detail: format!("{failed} has failed") }));
         }
@@ -350,22 +350,22 @@ fn add_admission_notes(directory: &Path, unit: &str, child: &mut ChildState) {
     if child.state == State::Stopped
         && let Some(detail) = parking::reason(directory, unit)
     {
-        child.row.state = State::Parked;
-        child.row.manual = false;
+        child.state = State::Parked;
+        child.manual = false;
         child.wanted = Wanted::Running;
         child.set_cause(Some(Cause::Ended { detail }));
     }
     if child.state == State::Parked && stops::was_stopped(directory, unit) {
-        child.row.state = State::Stopped;
+        child.state = State::Stopped;
         child.wanted = Wanted::Down;
         child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
     }
 }
 
 fn set_waiting_for(child: &mut ChildState, path: &str) {
-    child.row.state = State::Waiting;
-    child.row.waits_for = Some(path.to_owned());
-    child.row.manual = false;
+    child.state = State::Waiting;
+    child.waits_for = Some(path.to_owned());
+    child.manual = false;
     child.wanted = Wanted::usual(child.kind, child.state);
     child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
 }
@@ -373,8 +373,8 @@ fn set_waiting_for(child: &mut ChildState, path: &str) {
 /// Sets when a child began to wait, in microseconds. 0 means that systemd has no such timestamp.
 fn set_wait_start(child: &mut ChildState, microseconds: u64, now: Moment) {
     let entered = Time(microseconds / 1000);
-    child.entered = Some(entered);
-    child.row.since = if microseconds > 0 { rfc3339(now.to_wall(entered)) } else { String::new() };
+    child.local.get_or_insert_default().entered = entered;
+    child.since = (microseconds > 0).then(|| Timestamp(now.to_wall(entered)));
 }
 
 /// Returns the record that follows from a child's own unit.
@@ -388,35 +388,33 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     };
     let entered = Time(unit.number(timestamp) / 1000);
 
-    let mut row = blank(&node.path);
-    row.kind = match node.role {
+    let kind = match node.role {
         Role::Anchor | Role::Supervised => Kind::Supervisor,
         Role::Oneshot | Role::Job => Kind::Oneshot,
         Role::Service | Role::External => Kind::Service,
     };
-    row.state = state;
+    let mut child = ChildState::new(node.path.as_str(), kind, state);
     // systemd forgets the timestamps of a stopped unit when it unloads the unit.
     if entered.0 > 0 || state != State::Stopped {
-        row.since = rfc3339(now.to_wall(entered));
+        child.since = Some(Timestamp(now.to_wall(entered)));
     }
-    row.pid = unit.get("MainPID").parse().ok().filter(|pid| *pid != 0 && !node.is_supervisor());
+    child.pid = unit.get("MainPID").parse().ok().filter(|pid| *pid != 0 && !node.is_supervisor());
     // systemd does not number the runs of a unit, but each one begins later than the last.
-    row.generation = unit.number(STARTED_AT) / 1000;
-    row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
+    child.generation = unit.number(STARTED_AT) / 1000;
+    child.restarts = unit.get("NRestarts").parse().unwrap_or_default();
     // The text of a unit that is down is for systemctl, and would repeat the cause.
     if !unit.active_state().is_down() {
-        row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
+        child.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
     }
-    row.health = match state {
+    child.health = match state {
         State::Up => health::failing_checks(unit.get("StatusText")).map(Into::into),
         _ => None,
     };
-    row.manual = cause == Some(Cause::Manual);
+    child.manual = cause == Some(Cause::Manual);
 
-    let mut child = ChildState::new(row);
-    child.wanted = wanted.unwrap_or(child.wanted);
-    child.entered = Some(entered);
-    child.is_temporary = unit.get("Restart") == "no";
+    child.wanted = wanted.unwrap_or(Wanted::without_cause(kind, state, child.manual));
+    child.local =
+        Some(Local { is_temporary: unit.get("Restart") == "no", ..Local::since(entered) });
     child.set_cause(cause);
     child
 }

@@ -95,7 +95,7 @@ impl Installed {
 
             if is_over && !was_skipped && self.can_finish(node) {
                 for child in records.iter_mut().filter(|child| is_below(child)) {
-                    child.row.state = State::Done;
+                    child.state = State::Done;
                 }
             }
         }

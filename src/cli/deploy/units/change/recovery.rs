@@ -191,5 +191,5 @@ fn should_be_retried(child: &ChildState) -> bool {
         child.cause(),
         Some(Cause::ExternalDown | Cause::ExternalStopped | Cause::DeviceMissing { .. })
     );
-    !child.is_temporary && !is_external
+    !child.is_temporary() && !is_external
 }

@@ -30,7 +30,7 @@ impl Change<'_> {
         let mut dependent = None;
         for other in self.new.nodes.iter().filter(|node| !launched.contains(&node.unit)) {
             let Some(child) = self.before.get(&other.path) else { continue };
-            if matches!(child.state, State::Up | State::Done) || child.is_temporary {
+            if matches!(child.state, State::Up | State::Done) || child.is_temporary() {
                 continue;
             }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::{Cause, Condition, TimelineBuilder, Track, new_cause};
 use crate::plan::ChildPath;
-use crate::record::format::from_rfc3339;
 use crate::record::state::last_rows::{LastRow, LastRows};
 use crate::record::state::{self, Wanted};
 use crate::record::view::{Kind, State};
@@ -62,7 +61,7 @@ impl Stored {
         let (condition, cause) = condition_of(child, rows);
         Some(Stored {
             path: row.path.clone(),
-            since: from_rfc3339(&row.since)?,
+            since: row.since?.0,
             condition,
             cause,
             generation: row.generation,

@@ -22,7 +22,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::events::typed::{EventData, RevisionCause};
-use crate::record::format::{from_rfc3339, is_within, parent};
+use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
 use crate::record::view::{self, State};
 use crate::util::sort::StableSort;
@@ -613,7 +613,7 @@ impl Builder {
                 draft.incident.kind == Kind::Failure && draft.incident.path == path;
             let is_down = rows.get(path.as_str()).is_some_and(|row| match row.state {
                 _ if row.schedule().is_some() => row.job_failure().is_some() || row.pid.is_some(),
-                State::Up => row.failing_since.is_some() && row.awaits_first_check(),
+                State::Up => row.failing_since().is_some() && row.awaits_first_check(),
                 State::Done => false,
                 State::Stopped => {
                     is_own_failure
@@ -636,7 +636,7 @@ impl Builder {
         for row in
             children.iter().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row))
         {
-            let since = from_rfc3339(&row.since).unwrap_or(now);
+            let since = row.since.map_or(now, |since| since.0);
             if !self.down.contains_key(&row.path) && !self.last_failure.contains_key(&row.path) {
                 let cause = row.reason.clone().unwrap_or_else(|| "it has failed".to_owned());
                 let fact = FactLine::note(since, 0, &row.path, 0, "", String::new());
