@@ -13,6 +13,7 @@ use crate::plan::ChildPath;
 use crate::plan::container::is_internal_hook;
 use crate::plan::mounts::proxy::{cleanup_label, unmount_target};
 use crate::plan::mounts::{cleanup_directory, disk_released_by, unmounted_by};
+use crate::record::events::kinds::EventKind;
 use crate::runtime::command;
 use crate::runtime::hosts::groups::failed_hooks;
 use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
@@ -84,7 +85,7 @@ pub(super) async fn run(context: &RunnerContext, group: &Name) {
                 record.note(
                     &hooks.path,
                     hooks.generation,
-                    "hook_failed",
+                    EventKind::HookFailed,
                     crate::util::secrets::hide(&plan.secrets, &text),
                 );
                 record.flush_events();

@@ -68,36 +68,36 @@ pub fn person(order: &Order) -> String {
     }
 }
 
-/// Returns the kind of an event and its text.
-pub fn fact(fact: &Fact) -> (&'static str, String) {
+/// Returns the text of an event.
+pub fn text(fact: &Fact) -> String {
     match fact {
-        Fact::Joined { term } => ("cluster_joined", format!("joined the cluster with lease number {}", term.0)),
+        Fact::Joined { term } => format!("joined the cluster with lease number {}", term.0),
         Fact::TermOver { term, groups, why } => {
             let killed =
                 if groups.is_empty() { String::new() } else { format!("; killed: {}", names(groups)) };
-            ("term_over", format!("the lease ended (term {}): {why}{killed}", term.0))
+            format!("the lease ended (term {}): {why}{killed}", term.0)
         }
         Fact::StoreAway { left } => {
-            ("store_away", format!("etcd does not respond; the lease expires in {}", format_millis(*left)))
+            format!("etcd does not respond; the lease expires in {}", format_millis(*left))
         }
-        Fact::StoreBack => ("store_back", "etcd responds again".to_owned()),
+        Fact::StoreBack => "etcd responds again".to_owned(),
         Fact::StoreOlder { revision, seen } => {
             let what = match revision {
                 0 => "etcd was replaced by a different etcd cluster".to_owned(),
                 _ if revision >= seen => "etcd has lost writes that this node has seen, so it was restored from a backup".to_owned(),
                 _ => format!("etcd went back to revision {revision} from revision {seen}, so it was restored from a backup or emptied"),
             };
-            ("store_older", format!("{what}; no group runs until an operator runs `woodward cluster confirm --etcd`"))
+            format!("{what}; no group runs until an operator runs `woodward cluster confirm --etcd`")
         }
         Fact::NameTaken => {
-            ("name_taken", "this node cannot join the cluster while another running machine has its name".to_owned())
+            "this node cannot join the cluster while another running machine has its name".to_owned()
         }
         Fact::NodeDead { node, silent } => {
-            ("node_dead", format!("{node} is dead: no heartbeat for {}", format_millis(*silent)))
+            format!("{node} is dead: no heartbeat for {}", format_millis(*silent))
         }
-        Fact::NodeBack { node } => ("node_back", format!("{node} is back")),
-        Fact::Fenced { node, result: Ok(()) } => ("node_fenced", format!("{node} was fenced")),
-        Fact::Fenced { node, result: Err(why) } => ("node_fenced", format!("cannot fence {node}: {why}")),
+        Fact::NodeBack { node } => format!("{node} is back"),
+        Fact::Fenced { node, result: Ok(()) } => format!("{node} was fenced"),
+        Fact::Fenced { node, result: Err(why) } => format!("cannot fence {node}: {why}"),
         Fact::Given { epoch, from, to, why: reason, .. } => {
             let route = match (from, to) {
                 (Some(from), Some(to)) if from != to => format!("from {from} to {to}"),
@@ -105,40 +105,33 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
                 (Some(from), None) => format!("from {from} to no node"),
                 (None, None) => "to no node".to_owned(),
             };
-            ("group_given", format!("assigned {route}, epoch {}: {}", epoch.0, why(reason)))
+            format!("assigned {route}, epoch {}: {}", epoch.0, why(reason))
         }
-        Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
-        Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", format_millis(*took))),
-        Fact::Stopping { .. } => ("group_stopping", "is stopping here".to_owned()),
-        Fact::Down { took, .. } => ("group_down", format!("is down on this node; stopping took {}", format_millis(*took))),
-        Fact::Stuck { .. } => (
-            "group_stuck",
-            "was killed on this node, but some processes have not exited; other nodes cannot start it until they do".to_owned(),
-        ),
-        Fact::Broken { why, .. } => ("group_broken", with_detail("no node is able to run it", why)),
+        Fact::Starting { epoch, .. } => format!("is starting here, epoch {}", epoch.0),
+        Fact::Active { took, .. } => format!("is up here, after {}", format_millis(*took)),
+        Fact::Stopping { .. } => "is stopping here".to_owned(),
+        Fact::Down { took, .. } => format!("is down on this node; stopping took {}", format_millis(*took)),
+        Fact::Stuck { .. } => "was killed on this node, but some processes have not exited; other nodes cannot start it until they do".to_owned(),
+        Fact::Broken { why, .. } => with_detail("no node is able to run it", why),
         Fact::FailbackWaits { to, why, .. } => {
-            ("failback_waits", format!("not moving back to the preferred node {to} yet: {why}"))
+            format!("not moving back to the preferred node {to} yet: {why}")
         }
-        Fact::NotMoved { why, .. } => ("move_refused", with_detail("the move was refused", why)),
+        Fact::NotMoved { why, .. } => with_detail("the move was refused", why),
         Fact::Paused { lasts } => {
-            let text = format!(
+            format!(
                 "failover paused for {}: services keep running even if etcd is unreachable, and automatic starts, moves and takeovers are suspended",
                 format_millis(*lasts)
-            );
-            ("maintenance", text)
+            )
         }
-        Fact::Maintenance { on: true } => (
-            "maintenance",
-            "maintenance mode is on: automatic starts, moves and takeovers are suspended".to_owned(),
-        ),
-        Fact::Maintenance { on: false } => ("maintenance", "maintenance mode is off".to_owned()),
+        Fact::Maintenance { on: true } => "maintenance mode is on: automatic starts, moves and takeovers are suspended".to_owned(),
+        Fact::Maintenance { on: false } => "maintenance mode is off".to_owned(),
     }
 }
 
 /// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a
 /// lease is also logged once for each group that it killed.
 pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
-    let (kind, text) = fact(event);
+    let text = text(event);
     let line = |path: &str, event: EventData<'_>, text: &str| {
         let marks = Marks { node: Some(node), ..Marks::default() };
         FactLine::new(at, incident, path, 0, event, text.to_owned()).with_part(marks)
@@ -154,7 +147,8 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
         }
         Fact::Joined { term } => ("", EventData::ClusterJoined { term: Some(term.0) }),
         Fact::StoreAway { left } => ("", EventData::StoreAway { left: Some(*left) }),
-        Fact::StoreBack | Fact::NameTaken => ("", EventData::Plain(EventKind::named(kind))),
+        Fact::StoreBack => ("", EventData::Plain(EventKind::StoreBack)),
+        Fact::NameTaken => ("", EventData::Plain(EventKind::NameTaken)),
         Fact::Paused { lasts } => {
             ("", EventData::Maintenance { on: Some(true), lasts: Some(*lasts) })
         }
@@ -189,9 +183,8 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
         Fact::Down { group, epoch, took } => {
             (group, EventData::GroupDown { epoch: Some(epoch.0), took: Some(*took) })
         }
-        Fact::Broken { group, .. } | Fact::NotMoved { group, .. } => {
-            (group, EventData::Plain(EventKind::named(kind)))
-        }
+        Fact::Broken { group, .. } => (group, EventData::Plain(EventKind::GroupBroken)),
+        Fact::NotMoved { group, .. } => (group, EventData::Plain(EventKind::MoveRefused)),
         Fact::FailbackWaits { group, to, left, .. } => {
             (group, EventData::FailbackWaits { to: Some(to), left: *left })
         }

@@ -10,6 +10,7 @@ use crate::alert::monitor::{Monitor, Options, Unstarted};
 use crate::alert::{Alerter, DeadMan, Tester};
 use crate::os::Os;
 use crate::record::Record;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::Handle;
 use crate::settings::{Loaded, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -119,7 +120,7 @@ pub(super) fn prepare(
         let events = record.clone();
         alerter.check_files(move |why| {
             let text = format!("alerts cannot be delivered: {why}");
-            events.note("", 0, "settings_refused", text);
+            events.note("", 0, EventKind::SettingsRefused, text);
             events.flush_events();
         });
     }

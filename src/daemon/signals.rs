@@ -34,6 +34,7 @@ use woodward_engine::spec;
 use super::terminal::Terminal;
 use crate::os::Os;
 use crate::plan::supervisord::{Level, with_program_names};
+use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::record::view::State;
 use crate::runtime::apply::{Operation, Wanted};
@@ -76,7 +77,7 @@ async fn forward(handle: &Handle, os: &Os, signal: i32) -> bool {
         let text = format!(
             "signal {signal} was not forwarded: no `essential` service is running to receive it"
         );
-        handle.record().note("", 0, "signal", text);
+        handle.record().note("", 0, EventKind::Signal, text);
         handle.record().flush_events();
     }
 
@@ -267,7 +268,7 @@ async fn apply_on_sighup(
         let text =
             "the terminal was closed; the trees keep running, and their files are not applied"
                 .to_owned();
-        handle.record().note("", 0, "signal", text);
+        handle.record().note("", 0, EventKind::Signal, text);
         return handle.record().flush_events();
     }
 
@@ -298,7 +299,7 @@ async fn apply_on_sighup(
             let text = refusal.failure.message;
             print_stderr(&text);
             let last = text.lines().last().unwrap_or_default().to_owned();
-            handle.record().note("", 0, "apply_refused", last);
+            handle.record().note("", 0, EventKind::ApplyRefused, last);
             handle.record().flush_events();
         }
     }

@@ -49,7 +49,7 @@ impl OpenLosses {
 
 fn loss_event(kind: EventKind, subject: &str, text: String, open_until: Option<u64>) -> FactLine {
     let marks = Marks { subject: Some(subject), open_until, ..Marks::default() };
-    FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with_part(marks)
+    FactLine::plain(clock::wall(), 0, "", 0, kind, text).with_part(marks)
 }
 
 impl Record {
@@ -128,9 +128,9 @@ impl Record {
 
         for container in containers {
             let marks = Marks { container: Some(&container.name), ..Marks::default() };
-            let kind = EventKind::HookFailed.name();
+            let kind = EventKind::HookFailed;
             self.fact(
-                FactLine::note(clock::wall(), 0, "", 0, kind, container.describe())
+                FactLine::plain(clock::wall(), 0, "", 0, kind, container.describe())
                     .with_part(marks),
             );
         }
@@ -141,7 +141,7 @@ impl Record {
     fn record_at_exit(&self, kind: EventKind, subject: Option<&str>, text: &str) {
         let text = format!("exiting with unwritten data: {text}");
         let marks = Marks { subject, at_exit: true, ..Marks::default() };
-        self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with_part(marks));
+        self.fact(FactLine::plain(clock::wall(), 0, "", 0, kind, text).with_part(marks));
         self.flush_events();
     }
 
@@ -198,13 +198,13 @@ impl EventCallback {
     /// written.
     pub(super) fn report_dropped_output(&self, file: String, path: &str, error: &str) {
         let text = format!("cannot write {file}: {error}; its lines are dropped and counted");
-        self.note_about(file, path, EventKind::OutputLost.name(), text);
+        self.note_about(file, path, EventKind::OutputLost, text);
     }
 
     /// Ends the problem of [`EventCallback::report_dropped_output`].
     pub(super) fn report_restored_output(&self, file: String, path: &str, dropped: u64) {
         let text = format!("writing {file} again; {dropped} lines were dropped");
-        self.note_about(file, path, EventKind::OutputBack.name(), text);
+        self.note_about(file, path, EventKind::OutputBack, text);
     }
 
     /// Reports that the history's queue overflows. The `count` of lost events is known once that is

@@ -30,6 +30,7 @@ use woodward_engine::Time;
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
 use crate::record::Record;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed;
 use crate::record::format::span;
 use crate::record::state::ChildState;
@@ -452,7 +453,7 @@ impl Faults {
     }
 
     fn note(&self, path: &str, generation: u64, text: String) {
-        self.0.record.note(path, generation, "chaos", text);
+        self.0.record.note(path, generation, EventKind::Chaos, text);
         self.0.record.flush_events();
     }
 

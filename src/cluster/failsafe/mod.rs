@@ -20,6 +20,7 @@ use woodward_engine::cluster::{Cluster, Name};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Record;
+use crate::record::events::kinds::EventKind;
 use crate::util::task::boxed;
 #[cfg(any(test, fuzzing))]
 pub(crate) use wire::fuzz;
@@ -95,7 +96,7 @@ impl Port {
                         "cannot listen on the `failsafe_address` {}: {error}",
                         self.address
                     );
-                    record.note("", 0, "failsafe_unavailable", text);
+                    record.note("", 0, EventKind::FailsafeUnavailable, text);
                     record.flush_events();
                 }
                 Err(_) => {}
@@ -177,10 +178,10 @@ impl Failsafe {
             (
                 &now,
                 &before,
-                "failsafe_active",
+                EventKind::FailsafeActive,
                 "is running in failsafe mode, because its node cannot reach etcd",
             ),
-            (&before, &now, "failsafe_ended", "is no longer in failsafe mode"),
+            (&before, &now, EventKind::FailsafeEnded, "is no longer in failsafe mode"),
         ];
         for (with, without, kind, text) in changes {
             for (group, _) in

@@ -108,7 +108,7 @@ pub(super) fn lease_lost(me: &str, fact: &Fact) -> Finding {
         severity: Warning,
         group: "",
         headline: format!("{me} has lost its lease"),
-        cause: messages::fact(fact).1,
+        cause: messages::text(fact),
         advice: "Run `woodward cluster status` to check that another node has taken over, which needs etcd."
             .to_owned(),
     };
@@ -258,7 +258,7 @@ pub(super) fn barred(me: &str, fact: &Fact) -> Finding {
         ),
     };
 
-    let cause = messages::fact(fact).1;
+    let cause = messages::text(fact);
     let text =
         Text { kind, severity: Critical, group: "", headline, cause, advice: advice.to_owned() };
     text.until(EventKind::ClusterJoined, format!("{me} has joined the cluster"))

@@ -13,6 +13,7 @@ use crate::cluster::runner::RunnerMessage;
 use crate::cluster::store::StoreError;
 use crate::cluster::{deferral, failovers, fence, fence_agents};
 use crate::os::clock;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::command;
 use crate::util::task::boxed;
 
@@ -38,7 +39,10 @@ impl Task {
             Effect::Lengthen { term, hold } => self.lease.lengthen(term, hold),
             Effect::Begin { term } => {
                 if let Err(error) = self.lease.begin(term, self.cluster.timing().hold) {
-                    self.record_note("unguarded", format!("cannot enforce the lease: {error}"));
+                    self.record_note(
+                        EventKind::Unguarded,
+                        format!("cannot enforce the lease: {error}"),
+                    );
                     self.queue_event(Event::Unguarded);
                 }
             }
@@ -157,7 +161,7 @@ impl Task {
             let again = cut.unwrap_or_default();
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
                 let text = format!("{node} was fenced but cannot be switched on again: {why}");
-                record.note("", 0, "node_stays_off", text);
+                record.note("", 0, EventKind::NodeStaysOff, text);
                 record.flush_events();
             }
         }));
@@ -205,7 +209,7 @@ impl Task {
                     Err(error @ StoreError::Refused { .. }) => {
                         let why = error.to_string();
                         if refused.as_ref() != Some(&why) {
-                            record.note("", 0, "store_refused", why.clone());
+                            record.note("", 0, EventKind::StoreRefused, why.clone());
                             record.flush_events();
                             refused = Some(why);
                         }

@@ -13,6 +13,7 @@ use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
 use crate::plan::ChildPath;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
@@ -37,7 +38,7 @@ impl Task {
                 && let Some(consequence) = consequence
             {
                 let text = format!("warning: its cleanup has failed, so {consequence}");
-                self.record.note(group, 0, "hook_failed", text);
+                self.record.note(group, 0, EventKind::HookFailed, text);
             }
         }
 
@@ -125,10 +126,10 @@ impl Task {
             LeaseEvent::Began { means, .. } if !means.real_time => {
                 self.cluster.may_last(means.lengthens);
                 let text = "the keeper has no real-time priority: on a busy host it may kill a group too late when the lease expires";
-                self.record_note("kills_late", text.to_owned());
+                self.record_note(EventKind::KillsLate, text.to_owned());
             }
             LeaseEvent::Began { means, .. } => self.cluster.may_last(means.lengthens),
-            LeaseEvent::NoWatchdog(why) => self.record_note("kills_late", why),
+            LeaseEvent::NoWatchdog(why) => self.record_note(EventKind::KillsLate, why),
             LeaseEvent::Armed { number, refused, .. } => {
                 if let Some(refused) = refused {
                     self.repair_network(refused);
@@ -166,7 +167,7 @@ impl Task {
                 )
             }
         };
-        self.record_note("network_mended", text);
+        self.record_note(EventKind::NetworkMended, text);
     }
 
     /// Tells the network and all runners that the lease has ended.
@@ -237,7 +238,7 @@ impl Task {
                 "this shutdown stops {group}, which runs in failsafe mode; it stays down until one of its nodes reaches etcd"
             );
             print_stderr(format_args!("warning: {text}"));
-            self.record_note("failsafe_active", text);
+            self.record_note(EventKind::FailsafeActive, text);
         }
     }
 

@@ -53,6 +53,7 @@ use crate::cluster::store::Store;
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
 use crate::record::Record;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::hosts::directory;
@@ -346,7 +347,7 @@ impl Task {
 
     fn record_network_events(&self, events: Vec<(Name, String)>) {
         for (group, text) in events {
-            self.record.note(&group, 0, "network_mended", text);
+            self.record.note(&group, 0, EventKind::NetworkMended, text);
             self.record.flush_events();
         }
     }
@@ -357,7 +358,7 @@ impl Task {
         }
     }
 
-    fn record_note(&self, kind: &str, text: String) {
+    fn record_note(&self, kind: EventKind, text: String) {
         self.record.note("", 0, kind, text);
         self.record.flush_events();
     }

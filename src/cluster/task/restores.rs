@@ -8,6 +8,7 @@ use woodward_engine::cluster::{Epoch, Event, Key, Name, Register};
 use super::Task;
 use crate::cluster::memory::Aftermath;
 use crate::cluster::problems::texts;
+use crate::record::events::kinds::EventKind;
 
 impl Task {
     /// Returns whether an input event may change what this node remembers of etcd.
@@ -27,13 +28,13 @@ impl Task {
 
         if !kept.is_empty() {
             self.record_note(
-                "order_kept",
+                EventKind::OrderKept,
                 format!("still in effect after the restore of etcd: {}", kept.join("; ")),
             );
         }
         if !lost.is_empty() {
             let alert = texts::lost_orders(&self.node, &lost);
-            self.record_note("order_lost", alert.cause.clone());
+            self.record_note(EventKind::OrderLost, alert.cause.clone());
             self.reporter.announce(alert);
         }
     }
@@ -53,7 +54,7 @@ impl Task {
                 && epoch > *stopped
             {
                 let alert = texts::overridden_stop(group, node);
-                self.record.note(group, 0, "order_lost", alert.cause.clone());
+                self.record.note(group, 0, EventKind::OrderLost, alert.cause.clone());
                 self.record.flush_events();
                 self.reporter.announce(alert);
             }

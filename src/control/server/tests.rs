@@ -164,7 +164,7 @@ fn responses_and_errors_are_json() {
     check(s, "GET /v1/status/b", "200", "\"path\":\"t/g/b\"");
     check(s, "GET /v1/up", "200", "{\"up\":true,\"missing\":[]}");
     check(s, "GET /v1/why?path=b", "200", "\"path\":\"t/g/b\"");
-    served.record().note("t/a", 1, "ready", "the last event".to_owned());
+    served.record().note("t/a", 1, EventKind::Ready, "the last event".to_owned());
     check(s, "GET /v1/events?path=t/a&n=1", "200", "the last event");
     check(s, "GET /v1/logs?n=2", "200", "[]");
     check(s, "GET /v1/status/c", "400", "\"error\":\"cannot find c: no such path\"");
@@ -289,7 +289,7 @@ fn a_slow_follower_is_told_how_many_events_it_missed() {
     // reading. Recording never blocks.
     const EVENTS: u64 = 3000;
     for generation in 1..=EVENTS {
-        served.record().note("t/a", generation, "ready", "x".repeat(2000));
+        served.record().note("t/a", generation, EventKind::Ready, "x".repeat(2000));
     }
     check(&served.socket, "GET /v1", "200", "woodward");
 

@@ -103,7 +103,7 @@ impl JournalWriter {
                     let text = format!(
                         "writing to the journal again; {lost} record{s} could not be written"
                     );
-                    self.callback.note("", "journal_back", text);
+                    self.callback.note("", EventKind::JournalBack, text);
                 }
                 true
             }
@@ -114,7 +114,7 @@ impl JournalWriter {
                     let text = format!(
                         "cannot write to the journal at {address}: {error}; lines are dropped and counted"
                     );
-                    self.callback.note("", "journal_lost", text);
+                    self.callback.note("", EventKind::JournalLost, text);
                 }
                 false
             }

@@ -20,6 +20,7 @@ use crate::plan::supervisord::DropIn;
 use crate::plan::{Output, Overflow, Stamp, WorkerPlan};
 use crate::record::events::fact::FactLine;
 use crate::record::events::history;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::recent::InheritedEvent;
 use crate::record::files::file_writer::{self, FileThreads};
 use crate::record::files::history_writer::{self, HistoryWriter};
@@ -231,7 +232,7 @@ impl Sinks {
                 }
                 Err(error) => {
                     let text = format!("cannot start a thread for {}: {error}", file.display());
-                    self.callback.note("", "output_lost", text);
+                    self.callback.note("", EventKind::OutputLost, text);
                     vec![Sink::Console(StdStream::Error)]
                 }
             },

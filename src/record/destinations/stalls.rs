@@ -38,7 +38,7 @@ impl Sinks {
             }
         }
         let report = |kind: EventKind, name: &str, text: String| {
-            self.callback.note_about(format!("stall of {name}"), "", kind.name(), text);
+            self.callback.note_about(format!("stall of {name}"), "", kind, text);
         };
 
         let earlier = std::mem::take(stalled);

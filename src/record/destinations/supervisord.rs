@@ -12,6 +12,7 @@ use crate::os::channels::syslog;
 use crate::os::clock;
 use crate::plan::supervisord::{DropIn, Level, Program, with_program_names};
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::files::permissions::LogPermissions;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::output::stream::{Batch, StreamName};
@@ -20,9 +21,28 @@ use crate::util::report::print_stderr;
 use crate::util::terminal;
 
 /// The kinds of events whose place on the console the activity log takes.
-const REPLACED_KINDS: &str = "applied asked backoff daemon_started done ended killed limit_exceeded parked ready \
-    restart revision start_failed started started_by_apply started_by_hand stopped_by_apply stopped_by_hand \
-    stopping tree_ended";
+const REPLACED_KINDS: &[EventKind] = &[
+    EventKind::Applied,
+    EventKind::Asked,
+    EventKind::Backoff,
+    EventKind::DaemonStarted,
+    EventKind::Done,
+    EventKind::Ended,
+    EventKind::Killed,
+    EventKind::LimitExceeded,
+    EventKind::Parked,
+    EventKind::Ready,
+    EventKind::Restart,
+    EventKind::Revision,
+    EventKind::StartFailed,
+    EventKind::Started,
+    EventKind::StartedByApply,
+    EventKind::StartedByHand,
+    EventKind::StoppedByApply,
+    EventKind::StoppedByHand,
+    EventKind::Stopping,
+    EventKind::TreeEnded,
+];
 
 /// Output of a program with `stdout_events_enabled` or `stderr_events_enabled`.
 pub(crate) struct ProgramOutput {
@@ -142,8 +162,7 @@ impl Destinations {
             return facts;
         }
 
-        let is_shown =
-            |fact: &&Arc<FactLine>| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
+        let is_shown = |fact: &&Arc<FactLine>| !REPLACED_KINDS.contains(&fact.event_kind());
         Arc::new(facts.iter().filter(is_shown).cloned().collect())
     }
 

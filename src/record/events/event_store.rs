@@ -79,7 +79,7 @@ impl EventStore {
             self.newest_incident = line.incident;
         }
         let begins_takeover =
-            line.incident > self.newest_takeover && line.kind == EventKind::Adopted.name();
+            line.incident > self.newest_takeover && line.has_kind(EventKind::Adopted);
         if begins_takeover {
             self.newest_takeover = line.incident;
         }

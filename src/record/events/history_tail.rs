@@ -83,7 +83,7 @@ pub(crate) fn visit_last_run(
 }
 
 /// Returns a search for the events of a kind, which is much faster than decoding them.
-fn kind_finder(kind: EventKind) -> Finder<'static> {
+pub(in crate::record) fn kind_finder(kind: EventKind) -> Finder<'static> {
     Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()
 }
 

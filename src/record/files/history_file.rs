@@ -7,6 +7,7 @@ use super::loss_tracking::error_message;
 use super::rotate::{FileEnd, PartialWrite, RotatingFile};
 use crate::record::events::history;
 use crate::record::events::history_tail::Mark;
+use crate::record::events::kinds::EventKind;
 
 /// The history file, and the events that wait to be written to it.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl HistoryFile {
 
     /// Appends the backlog and then `events`. If writing starts or stops failing, returns the kind
     /// and text of the event that reports it.
-    pub(super) fn append(&mut self, events: Vec<u8>) -> Option<(&'static str, String)> {
+    pub(super) fn append(&mut self, events: Vec<u8>) -> Option<(EventKind, String)> {
         let mut lines = std::mem::take(&mut self.backlog);
         if lines.is_empty() {
             lines = events;
@@ -63,7 +64,7 @@ impl HistoryFile {
                     0 => format!("writing {name} again; no events are missing"),
                     lost => format!("writing {name} again; {lost} events are missing from it"),
                 };
-                Some(("history_back", text))
+                Some((EventKind::HistoryBack, text))
             }
             Ok(()) => None,
             Err(PartialWrite { written, error }) => {
@@ -74,7 +75,7 @@ impl HistoryFile {
                 }
                 let error = error_message(&error);
                 Some((
-                    "history_lost",
+                    EventKind::HistoryLost,
                     format!("cannot write {name}: {error}; events are kept in memory only"),
                 ))
             }
@@ -137,12 +138,12 @@ mod tests {
         std::fs::create_dir(&path).expect("in the way");
         assert_eq!(
             (append(&mut history, 0), append(&mut history, 1)),
-            (Some("history_lost"), None)
+            (Some(EventKind::HistoryLost), None)
         );
         std::fs::remove_dir(&path).expect("away");
         assert_eq!(
             (append(&mut history, 2), append(&mut history, 3)),
-            (Some("history_back"), None)
+            (Some(EventKind::HistoryBack), None)
         );
         assert_eq!(text(), numbers(0..4));
 
@@ -156,7 +157,7 @@ mod tests {
         let there = text();
         let lost = 97 - there.lines().count();
         assert!(
-            kind == "history_back"
+            kind == EventKind::HistoryBack
                 && said.ends_with(&format!("; {lost} events are missing from it")),
             "{said}"
         );

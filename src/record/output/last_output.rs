@@ -127,7 +127,7 @@ impl Record {
             return;
         };
 
-        let event = FactLine::note(clock::wall(), 0, "", 0, EventKind::OutputLost.name(), text);
+        let event = FactLine::plain(clock::wall(), 0, "", 0, EventKind::OutputLost, text);
         self.fact(event.with_part(Marks { at_exit: true, ..Marks::default() }));
         self.flush_events();
         let _ = timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;

@@ -388,7 +388,7 @@ impl LineSplitter {
         let Source { path, name, .. } = &*self.source;
         let subject = format!("{} of {path}", name.map_or("output", |name| name.as_str()));
 
-        self.sinks.callback.note_about(subject, path, kind.name(), format!("{path} {what}"));
+        self.sinks.callback.note_about(subject, path, kind, format!("{path} {what}"));
     }
 
     fn has_to_wait(&mut self) -> bool {

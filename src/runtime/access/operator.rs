@@ -11,6 +11,7 @@ use crate::os::channels::terminal::WindowSize;
 use crate::os::clock;
 use crate::record::Record;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, printable};
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::plans::running_plan::WorkerRef;
@@ -44,10 +45,10 @@ impl Operator {
     }
 
     /// Records an event in the operator's name.
-    pub fn record(&self, generation: u64, kind: &str, text: &str) {
+    pub fn record(&self, generation: u64, kind: EventKind, text: &str) {
         let text = printable(&secrets::hide(&self.secrets, text)).into_owned();
         self.record.fact(
-            FactLine::note(clock::wall(), 0, &self.path, generation, kind, text)
+            FactLine::plain(clock::wall(), 0, &self.path, generation, kind, text)
                 .wanted_by(&self.who),
         );
     }
@@ -58,7 +59,7 @@ impl Operator {
             Some(line) => format!("{} typed: {}", self.name(), String::from_utf8_lossy(line)),
             None => format!("{} typed a line without echo", self.name()),
         };
-        self.record(generation, "console_input", &text);
+        self.record(generation, EventKind::ConsoleInput, &text);
     }
 
     /// Returns a command line as text, without its secrets.

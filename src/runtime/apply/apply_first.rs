@@ -15,6 +15,7 @@ use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
 use crate::plan::outline::children_by_path;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::record::format::{self, parent};
 use crate::runtime::Who;
@@ -303,13 +304,13 @@ impl Applier<'_> {
         self.runtime.inbox.post(Input::ApplyStep(Box::new(step)));
         let generation = generation.await.map_err(|_| Refused::Closed)?;
 
-        let record = |kind: &str, text: String| {
+        let record = |kind: EventKind, text: String| {
             let marks = Marks {
                 apply_first: true,
                 revision: revision.as_ref().map(|it| it.number),
                 ..Marks::default()
             };
-            let fact = FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
+            let fact = FactLine::plain(clock::wall(), 0, path, generation.0, kind, text)
                 .wanted_by(who)
                 .with_part(marks);
             self.runtime.record().fact(fact.clone());
@@ -322,7 +323,7 @@ impl Applier<'_> {
             );
         };
         record(
-            "started_by_apply",
+            EventKind::StartedByApply,
             "started before the apply changes anything (`apply_first`)".to_owned(),
         );
 
@@ -345,7 +346,7 @@ impl Applier<'_> {
             Ok(exit) => format::exit(exit),
             Err(why) => hide(&plan.secrets, &why),
         };
-        record("apply_refused", format!("failed before the apply: {why}"));
+        record(EventKind::ApplyRefused, format!("failed before the apply: {why}"));
         Err(attempt.refused(path, why))
     }
 }

@@ -19,6 +19,7 @@ use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::WorkerPlan;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 
 /// A one-shot that runs first, and where its result goes.
 pub(super) type RunsFirst = (Gen, oneshot::Sender<Result<Exit, String>>);
@@ -162,8 +163,9 @@ impl Dispatcher {
             applied.keep()?;
             self.configuration.applied.store(Arc::new(applied));
             let text = format!("removed: {}; by {who}", forecast.count());
-            self.record
-                .fact(FactLine::note(clock::wall(), 0, id, 0, "applied", text).wanted_by(who));
+            self.record.fact(
+                FactLine::plain(clock::wall(), 0, id, 0, EventKind::Applied, text).wanted_by(who),
+            );
         }
         Ok(forecast)
     }

@@ -23,6 +23,7 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::external::{self, Change, Link, STATE_UNKNOWN};
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed;
 use crate::record::format::{is_within, parent, span};
 use crate::runtime::hosts::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
@@ -617,12 +618,12 @@ impl Dispatcher {
         let path = &worker.child.path;
         if let Some((node, _)) = stop {
             let text = format!("an operator has stopped {} on {node}", follower.provider);
-            let event = FactLine::note(
+            let event = FactLine::plain(
                 clock::wall(),
                 0,
                 path,
                 worker.generation.0,
-                "provider_stopped",
+                EventKind::ProviderStopped,
                 text,
             );
             self.record.fact(event.with_part(typed::External {
@@ -651,7 +652,7 @@ impl Dispatcher {
         let generation = worker.generation;
         let now = clock::now();
         let note = |kind, text| {
-            FactLine::note(clock::wall(), 0, path, generation.0, kind, text).with_part(
+            FactLine::plain(clock::wall(), 0, path, generation.0, kind, text).with_part(
                 typed::External { provider: Some(&follower.provider), ..Default::default() },
             )
         };
@@ -670,7 +671,7 @@ impl Dispatcher {
                     if was_identified {
                         text += ", and did not restart in the meantime";
                     }
-                    self.record.fact(note("provider_back", text));
+                    self.record.fact(note(EventKind::ProviderBack, text));
                 }
                 follower.lost_since = None;
                 let used = ProviderLife { epoch: offer.epoch, ..used };
@@ -682,7 +683,7 @@ impl Dispatcher {
             Assessment::Unknown(why) => {
                 if follower.lost_since.is_none() {
                     let text = format!("the state of {} is unknown: {why}", follower.provider);
-                    self.record.fact(note("provider_lost", text));
+                    self.record.fact(note(EventKind::ProviderLost, text));
                 }
 
                 let since = *follower.lost_since.get_or_insert(now);

@@ -12,6 +12,7 @@ use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, leaf};
 use crate::runtime::Who;
 use crate::runtime::hosts::groups::GroupEvent;
@@ -182,7 +183,8 @@ impl Dispatcher {
             (Verb::Stop { .. }, Some(group_run)) => {
                 group_run.stopped_by = Some(who.clone());
                 let text = format!("stopped by {who}");
-                let fact = FactLine::note(clock::wall(), 0, path, 0, "stopped_by_hand", text);
+                let fact =
+                    FactLine::plain(clock::wall(), 0, path, 0, EventKind::StoppedByHand, text);
                 self.record.fact(fact.wanted_by(who));
                 Some((Verb::StopTree, answer))
             }

@@ -8,6 +8,7 @@ use super::Dispatcher;
 use super::inbox::Input;
 use super::trees::ShutdownState;
 use crate::plan::ChildPath;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::recovery::state_log::KeptStops;
 
 fn is_failure(how: TreeEnd) -> bool {
@@ -28,7 +29,7 @@ impl Dispatcher {
 
         if let Err(error) = self.persistence.state_log.keep_stops(stops) {
             let text = format!("cannot keep stopped services down in the next run: {error}");
-            self.record.note("", 0, "not_kept", text);
+            self.record.note("", 0, EventKind::NotKept, text);
         }
     }
 

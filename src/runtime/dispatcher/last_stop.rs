@@ -45,7 +45,7 @@ impl Dispatcher {
             let text = format!(
                 "cannot save the stop order, so the services may stop at once if this program dies: {error}"
             );
-            self.record.note("", 0, EventKind::NotKept.name(), text);
+            self.record.note("", 0, EventKind::NotKept, text);
         }
         self.stop_order = SavedOrder(order.into_keys().collect());
     }

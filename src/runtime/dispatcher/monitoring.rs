@@ -294,12 +294,12 @@ impl Dispatcher {
         record.set_above_memory_mark(reading.clone());
         let path = &worker.child.path;
         let reports_only = worker.plan().probing().reports_only;
-        let note = |kind, text| FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
+        let note = |kind, text| FactLine::plain(clock::wall(), 0, path, generation.0, kind, text);
 
         let Some(reading) = reading else {
             if details.notified.reported_memory.take().is_some() {
                 self.record.fact(note(
-                    "health_restored",
+                    EventKind::HealthRestored,
                     "its memory use is below the mark again".to_owned(),
                 ));
                 self.notification_changed(generation);
@@ -313,9 +313,9 @@ impl Dispatcher {
         let earlier = details.notified.reported_memory.replace(reading.clone());
         if earlier.is_none() {
             self.record.fact(if reports_only {
-                note("health_failing", format!("its {reading}; it keeps running"))
+                note(EventKind::HealthFailing, format!("its {reading}; it keeps running"))
             } else {
-                note("memory_mark", format!("its {reading}"))
+                note(EventKind::MemoryMark, format!("its {reading}"))
             });
             self.notification_changed(generation);
         }
@@ -439,7 +439,7 @@ impl Dispatcher {
             match outcome {
                 Outcome::Fact(kind, text) => {
                     let path = &live.worker.child.path;
-                    let line = FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
+                    let line = FactLine::plain(clock::wall(), 0, path, generation.0, kind, text);
                     let awaited = live.health_record().and_then(|record| record.now().waits_for);
                     let marks =
                         typed::Marks { down_dependency: awaited.as_deref(), ..Default::default() };

@@ -14,6 +14,7 @@ use woodward_engine::{Effect, Gen, Output, PathId, Time};
 use super::{Dispatcher, LiveGeneration};
 use crate::os::channels::notify::NotifyServer;
 use crate::os::clock;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::durable::Durable;
 use crate::runtime::probes::busy::{SavedOperations, SavedWait};
 use crate::runtime::recovery::generations::GenerationBound;
@@ -253,7 +254,7 @@ impl Dispatcher {
     /// Reports that a file of the run state other than the state log could not be written. The
     /// problem ends when a retry succeeds.
     pub(super) fn report_unsaved(&mut self, path: &str, generation: Gen, text: String) {
-        self.record.note(path, generation.0, "not_kept", text);
+        self.record.note(path, generation.0, EventKind::NotKept, text);
         if self.persistence.retry_at.is_none() {
             self.plan_retry_of_other_files();
         }
@@ -268,7 +269,7 @@ impl Dispatcher {
         if !self.persistence.state_log.has_failed()
             && self.configuration.applied.load().keep().is_ok()
         {
-            self.record.note("", 0, "kept_again", SAVED_AGAIN.to_owned());
+            self.record.note("", 0, EventKind::KeptAgain, SAVED_AGAIN.to_owned());
         } else {
             self.plan_retry_of_other_files();
         }
@@ -346,7 +347,7 @@ impl Dispatcher {
                 // The disk may have been full, so the applied configuration is saved again too.
                 if self.configuration.applied.load().keep().is_ok() {
                     self.persistence.retry_at = None;
-                    self.record.note("", 0, "kept_again", SAVED_AGAIN.to_owned());
+                    self.record.note("", 0, EventKind::KeptAgain, SAVED_AGAIN.to_owned());
                 } else {
                     self.plan_retry_of_other_files();
                 }
@@ -383,7 +384,7 @@ impl Dispatcher {
     fn report_write_error(&self, written: io::Result<()>) {
         if let Err(error) = written {
             let text = format!("cannot save the run state: {error}");
-            self.record.note("", 0, "not_kept", text);
+            self.record.note("", 0, EventKind::NotKept, text);
         }
     }
 }

@@ -51,10 +51,10 @@ fn leftovers_event(fact: &Fact, line: &FactLine, who: &str, is_oneshot: bool) ->
         let text = format!(
             "killed its background processes: {who}; a service must stay in the foreground"
         );
-        return FactLine::note(at, incident, path, generation, "background_killed", text);
+        return FactLine::plain(at, incident, path, generation, EventKind::BackgroundKilled, text);
     }
     let text = format!("killed its remaining processes: {who}");
-    FactLine::note(at, incident, path, generation, "leftovers_killed", text)
+    FactLine::plain(at, incident, path, generation, EventKind::LeftoversKilled, text)
 }
 
 /// Returns the event that precedes the `exit` of a service whose `stop.wait` has run out.
@@ -63,14 +63,7 @@ fn cut_off_event(exit: &FactLine, wait: Duration) -> FactLine {
         "its stop was cut short: it had not exited when its `stop.wait` of {} ran out, so it got the stop signal",
         span(wait)
     );
-    FactLine::note(
-        exit.at,
-        exit.incident,
-        &exit.path,
-        exit.generation,
-        EventKind::WorkCut.name(),
-        text,
-    )
+    FactLine::plain(exit.at, exit.incident, &exit.path, exit.generation, EventKind::WorkCut, text)
 }
 
 /// Returns whether the event reports a failed start or an exit other than an orderly stop.

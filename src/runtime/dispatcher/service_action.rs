@@ -15,6 +15,7 @@ use crate::os::stage::handles;
 use crate::os::{Role, Scope, clock};
 use crate::plan::Reload;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::runtime::access::operator::FoundService;
 use crate::util::task::spawn;
@@ -135,13 +136,13 @@ impl Dispatcher {
         let worker = live.worker.clone();
         let record = self.record.clone();
         let by = if who.by.is_empty() { String::new() } else { format!(" by {who}") };
-        let kind = if is_reload { "reloaded" } else { "signalled" };
+        let kind = if is_reload { EventKind::Reloaded } else { EventKind::Signalled };
         let generation = row.generation.0;
         let fact = {
             let path = owned();
             let who = who.clone();
             move |text: String| {
-                let fact = FactLine::note(clock::wall(), 0, &path, generation, kind, text);
+                let fact = FactLine::plain(clock::wall(), 0, &path, generation, kind, text);
                 record.fact(fact.wanted_by(&who));
             }
         };

@@ -30,12 +30,12 @@ impl Dispatcher {
         };
         let marks = Marks { stop_command: true, fails_stop: excuse.is_none(), ..Marks::default() };
 
-        let mut event = FactLine::note(
+        let mut event = FactLine::plain(
             clock::wall(),
             live.incident.0,
             &child.path,
             generation.0,
-            EventKind::HookFailed.name(),
+            EventKind::HookFailed,
             hide(secrets, &text),
         );
         event.add_part(marks);

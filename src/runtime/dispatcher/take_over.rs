@@ -25,6 +25,7 @@ use super::Dispatcher;
 use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
 use crate::plan::ChildPath;
 use crate::plan::KillMode;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::embedding::task::panic_message;
 use crate::runtime::probes::health::HealthMonitor;
@@ -130,7 +131,7 @@ impl Dispatcher {
                     Ok(made) => key = made,
                     Err(why) => {
                         let text = format!("cannot recreate this instance: {why}");
-                        self.record.note(&path, 0, "not_kept", text);
+                        self.record.note(&path, 0, EventKind::NotKept, text);
                         continue;
                     }
                 }
@@ -448,7 +449,7 @@ impl Dispatcher {
         };
         // The new daemon repeats an interrupted call to systemd.
         if path != crate::runtime::systemd::HELPER {
-            self.record.note(&path, generation, "evicted", text);
+            self.record.note(&path, generation, EventKind::Evicted, text);
         }
 
         let within = self.evict_within;
@@ -502,7 +503,7 @@ impl Dispatcher {
             CurrentInput::Other(what) => (String::new(), Gen(0), *what),
         };
         let text = format!("internal error while handling {what}: {why}; {then}");
-        self.record.note(&path, generation.0, "kernel_failed", text);
+        self.record.note(&path, generation.0, EventKind::KernelFailed, text);
     }
 
     /// Builds a new engine from the state that was saved before the input that caused the panic.

@@ -15,6 +15,7 @@ use crate::os::clock;
 use crate::os::own_process::descriptors;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::runtime::Who;
 use crate::runtime::dispatcher::inbox::Input;
@@ -198,7 +199,7 @@ impl Dispatcher {
         let stream = self.record.stream(&plan, path);
         if let Err(error) = &stream {
             let text = format!("its output is not captured: {error}");
-            self.record.note(path, 0, "no_stream", text);
+            self.record.note(path, 0, EventKind::NoStream, text);
         }
         // The plan of an instance has the path of its template.
         let own = if *entry.plan.path == *path { entry.plan.path.clone() } else { path.into() };
@@ -272,7 +273,7 @@ impl Dispatcher {
             WorkerEvent::Note(kind, text) => {
                 let incident = live.incident.0;
                 let path = &live.worker.child.path;
-                self.record.fact(FactLine::note(
+                self.record.fact(FactLine::plain(
                     clock::wall(),
                     incident,
                     path,
@@ -287,19 +288,19 @@ impl Dispatcher {
             WorkerEvent::UnmountFailed(text) => {
                 let path = &live.worker.child.path;
                 self.context.disks.note_failed_unmount(path.clone());
-                let fact = FactLine::note(
+                let fact = FactLine::plain(
                     clock::wall(),
                     live.incident.0,
                     path,
                     generation.0,
-                    "hook_failed",
+                    EventKind::HookFailed,
                     text,
                 );
                 self.record.fact(fact.with_part(Marks { unmount: true, ..Marks::default() }));
             }
             WorkerEvent::MainProcess(text) => {
                 let path = &live.worker.child.path;
-                self.record.note(path, generation.0, "main_process", text);
+                self.record.note(path, generation.0, EventKind::MainProcess, text);
                 self.publisher.touch(self.engine.path_of(generation));
             }
             WorkerEvent::ProbeFailed => self.publisher.touch(self.engine.path_of(generation)),
@@ -433,12 +434,12 @@ impl Dispatcher {
         let incident = live.incident.0;
         let path = &worker.child.path;
         let text = format!("internal error in the task that manages it: {why}; {then}");
-        self.record.fact(FactLine::note(
+        self.record.fact(FactLine::plain(
             clock::wall(),
             incident,
             path,
             generation.0,
-            "worker_failed",
+            EventKind::WorkerFailed,
             text,
         ));
         if given_up {

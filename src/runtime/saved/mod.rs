@@ -31,6 +31,7 @@ use super::{Closed, Handle, Who};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::record::format::rfc3339;
 use crate::record::state::{self, Cause};
@@ -406,7 +407,7 @@ fn cannot_save_stop(path: &str, failure: Failure) -> Failure {
 }
 
 fn saved_event(path: &str, text: String, who: &Who) -> FactLine {
-    FactLine::note(clock::wall(), 0, path, 0, "saved", text).wanted_by(who)
+    FactLine::plain(clock::wall(), 0, path, 0, EventKind::Saved, text).wanted_by(who)
 }
 
 /// Where the decisions of a tree are stored.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
+use crate::record::events::kinds::EventKind;
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;
 use crate::runtime::changes::{Following, Refusal, Terms};
@@ -126,7 +127,7 @@ impl Handle {
                     let text = format!(
                         "its start waits until the saved stops and variables can be read: {why}"
                     );
-                    self.record.note(group, 0, "saved", text);
+                    self.record.note(group, 0, EventKind::Saved, text);
                 }
                 Err(_) => {}
             }

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::{StartError, WorkerState};
 use crate::os::channels::terminal::{Nonblocking, Pty};
 use crate::os::{ExitStatus, ProcessEvent};
+use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::runtime::access::operator::{ClientTerminal, Operator};
 use crate::runtime::command::to_engine_exit;
@@ -85,7 +86,7 @@ impl Execution {
         let plural = if command.len() == 2 { "" } else { "s" };
         let text =
             format!("{} runs: {program} ({} argument{plural})", operator.name(), command.len() - 1);
-        operator.record(worker.generation.0, "exec_started", &text);
+        operator.record(worker.generation.0, EventKind::ExecStarted, &text);
 
         let command = match &worker.child.plan.container {
             Some(container) => container.exec_command(terminal.is_some(), command),
@@ -157,7 +158,7 @@ impl RunningCommand {
 
         let text =
             format!("{}, run by {}, has finished: {how}", self.program, self.operator.name());
-        self.operator.record(self.worker.generation.0, "exec_finished", &text);
+        self.operator.record(self.worker.generation.0, EventKind::ExecFinished, &text);
         finished
     }
 

@@ -26,6 +26,7 @@ use super::state::{Goal, Outcome, Step, WorkerState};
 use crate::os::channels::held_sockets;
 use crate::os::{SpawnError, clock};
 use crate::plan::sockets::FIRST;
+use crate::record::events::kinds::EventKind;
 use crate::util::input::hang::{self, Task};
 use crate::util::task::spawn;
 
@@ -202,7 +203,7 @@ impl WorkerState {
         drop(progress);
 
         self.report(WorkerEvent::Note(
-            "rests",
+            EventKind::Rests,
             "exited normally; waiting for the next connection".to_owned(),
         ));
         true

@@ -49,6 +49,7 @@ use woodward_engine::{Exit, Time};
 use super::probes::health::WatchdogMessage;
 use super::probes::readiness::NotReady;
 use crate::os::SpawnError;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::ProgramError;
 pub(super) use commands::program;
 pub(crate) use execution::{Execution, Streams};
@@ -96,7 +97,7 @@ pub(super) enum WorkerEvent {
     /// The wrapper attributes the exit that is about to be reported to the Docker Engine.
     DockerLost,
     /// An event to record, with its kind and text.
-    Note(&'static str, String),
+    Note(EventKind, String),
     /// The service has not exited within its `stop.wait`, and is about to get the stop signal.
     StopWaitExpired(std::time::Duration),
     /// The stop command has failed or was killed. It `is_adopted` if an earlier daemon started it.

@@ -11,14 +11,12 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
-use memchr::memmem::Finder;
-
 use super::WINDOWS;
 use super::timeline::quiet::{Stored, StoredStates};
 use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
-use crate::record::events::history_tail::{self, BLOCK_SIZE, Files, Mark};
+use crate::record::events::history_tail::{self, BLOCK_SIZE, Files, Mark, kind_finder};
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
 use crate::record::events::{history, other_histories};
@@ -194,9 +192,9 @@ fn advance(
 fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mark>, i64)>> {
     // All times are replaced by this one, so that the correction is the difference from it.
     const BASE: u64 = 1 << 62;
-    let kinds = [Finder::new(r#""kind":"clock_set""#), Finder::new(r#""kind":"daemon_started""#)];
+    let kinds = [kind_finder(EventKind::ClockSet), kind_finder(EventKind::DaemonStarted)];
     let mut marks = vec![None];
-    let mut facts = vec![FactLine::note(BASE, 0, "", 0, "", String::new())];
+    let mut facts = vec![FactLine::plain(BASE, 0, "", 0, EventKind::Unknown, String::new())];
     forwards(files, read, &mut |json| {
         if kinds.iter().any(|kind| kind.find(json).is_some())
             && let Ok(fact) = serde_json::from_slice::<FactLine>(json)

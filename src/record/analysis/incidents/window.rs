@@ -8,10 +8,9 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use memchr::memmem::Finder;
-
 use crate::record::events::fact::FactLine;
-use crate::record::events::history_tail::{self, Mark};
+use crate::record::events::history_tail::{self, Mark, kind_finder};
+use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::clock_jump;
 
 /// How many events before the window are searched for the one that shows how the previous run has
@@ -44,8 +43,8 @@ impl Window {
         since: u64,
     ) -> io::Result<Window> {
         let stored = history_tail::open(directory)?;
-        let clock_set = Finder::new(r#""kind":"clock_set""#);
-        let started = Finder::new(r#""kind":"daemon_started""#);
+        let clock_set = kind_finder(EventKind::ClockSet);
+        let started = kind_finder(EventKind::DaemonStarted);
 
         let mut events = Vec::new();
         let mut correction = 0i64;

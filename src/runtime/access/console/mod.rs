@@ -29,6 +29,7 @@ use tokio::sync::broadcast;
 
 use super::operator::Operator;
 use crate::os::channels::terminal::WindowSize;
+use crate::record::events::kinds::EventKind;
 use crate::util::sync::Locked;
 use input::InputError;
 use screen::Screen;
@@ -198,7 +199,7 @@ impl Console {
         }
         drop(state);
 
-        operator.record(0, "console_attached", &text);
+        operator.record(0, EventKind::ConsoleAttached, &text);
         (
             Attachment {
                 console: self,
@@ -307,6 +308,6 @@ impl Drop for Attachment {
             self.console.send(ConsoleEvent::Notice(format!("{text}{next}").into(), None));
         }
         drop(state);
-        self.operator.record(0, "console_detached", &text);
+        self.operator.record(0, EventKind::ConsoleDetached, &text);
     }
 }

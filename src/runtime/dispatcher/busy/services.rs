@@ -240,7 +240,7 @@ impl Dispatcher {
     pub(super) fn record_about(&self, generation: Gen, kind: EventKind, text: String) {
         if let Some(live) = self.live.get(&generation) {
             let path = &live.worker.child.path;
-            self.record.note(path, generation.0, kind.name(), text);
+            self.record.note(path, generation.0, kind, text);
         }
     }
 

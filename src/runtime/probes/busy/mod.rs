@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use woodward_engine::Verb;
 
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::record::waits::{OpenWait, WaitKind};
 use crate::runtime::changes::SavedChange;
@@ -400,6 +401,13 @@ pub(crate) fn no_such_wait(id: &str) -> Failure {
 /// Returns the event for an operation that has waited and does not take place.
 pub(in crate::runtime) fn cancelled(id: &str, interruption: &Interruption, why: &str) -> FactLine {
     let text = format!("{interruption} no longer waits: {why}");
-    FactLine::note(crate::os::clock::wall(), 0, &interruption.path, 0, "deferral_cancelled", text)
-        .with_part(Marks { wait: Some(id), ..Marks::default() })
+    FactLine::plain(
+        crate::os::clock::wall(),
+        0,
+        &interruption.path,
+        0,
+        EventKind::DeferralCancelled,
+        text,
+    )
+    .with_part(Marks { wait: Some(id), ..Marks::default() })
 }

@@ -42,6 +42,7 @@ use super::readiness::{LastObservation, NotReady, still_fresh};
 use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::events::fact;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::rfc3339;
 use crate::record::view::{Failure, HealthRecord};
 use crate::runtime::dispatcher::inbox::Input;
@@ -164,7 +165,7 @@ impl Drop for Watched {
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::runtime) enum Outcome {
     /// An event to record, with its kind and text.
-    Fact(&'static str, String),
+    Fact(EventKind, String),
     /// The service is unhealthy, for this reason.
     Unhealthy(String),
     /// The service does not work, for this reason, and keeps running.
@@ -608,12 +609,12 @@ impl HealthMonitor {
                 let text =
                     format!("failed health checks do not restart it while {dependency} is down");
                 watched.waited_for = dependency;
-                outcomes.push(Outcome::Fact("suspended", text));
+                outcomes.push(Outcome::Fact(EventKind::Suspended, text));
             }
             WatchAction::Resumed => {
                 watched.health_record.change(|health| health.waits_for = None);
                 let text = "failed health checks restart it again".to_owned();
-                outcomes.push(Outcome::Fact("resumed", text));
+                outcomes.push(Outcome::Fact(EventKind::Resumed, text));
             }
             WatchAction::Starved(figures) => {
                 watched.health_record.change(|health| health.starved = Some(figures.clone()));
@@ -621,7 +622,7 @@ impl HealthMonitor {
                     "{}; starved, one grace period: {figures}",
                     watched.health_record.why()
                 );
-                outcomes.push(Outcome::Fact("starved", text));
+                outcomes.push(Outcome::Fact(EventKind::Starved, text));
             }
             WatchAction::Unhealthy => outcomes.push(Outcome::Unhealthy(watched.verdict_text())),
         }

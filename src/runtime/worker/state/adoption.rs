@@ -18,6 +18,7 @@ use super::{
 };
 use crate::os::{Found, Hook, Role, clock};
 use crate::plan::Probe;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::command::to_engine_exit;
 use crate::runtime::recovery::state_log::StopSent;
 use crate::runtime::worker::WorkerEvent;
@@ -130,7 +131,7 @@ impl WorkerState {
         }
         if let Err(error) = os.limit(path, &plan.cgroup_limits()) {
             worker.report(WorkerEvent::Note(
-                "limits_missing",
+                EventKind::LimitsMissing,
                 format!("cannot enforce its limits: {error}"),
             ));
         }

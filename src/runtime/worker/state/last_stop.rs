@@ -2,6 +2,7 @@
 
 use super::WorkerState;
 use crate::os::keeper::last_stop::{self, StopInstructions};
+use crate::record::events::kinds::EventKind;
 use crate::runtime::worker::WorkerEvent;
 
 impl WorkerState {
@@ -26,7 +27,7 @@ impl WorkerState {
             let text = format!(
                 "cannot save its stop settings, so it only gets SIGTERM if this program dies: {error}"
             );
-            self.report(WorkerEvent::Note("not_kept", text));
+            self.report(WorkerEvent::Note(EventKind::NotKept, text));
         }
     }
 

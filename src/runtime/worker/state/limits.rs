@@ -8,6 +8,7 @@ use woodward_engine::{Exit, Time};
 
 use super::{MainProcess, WorkerState};
 use crate::os::clock;
+use crate::record::events::kinds::EventKind;
 use crate::runtime::worker::WorkerEvent;
 use crate::util::input::hang::Task;
 use crate::util::task::spawn;
@@ -31,7 +32,7 @@ impl WorkerState {
         if let Some(keys) = os.missing_limits(&self.child.path) {
             let text =
                 format!("running without {}: {}", keys.join(", "), os.why_limits_are_unenforced());
-            self.report(WorkerEvent::Note("limits_missing", text));
+            self.report(WorkerEvent::Note(EventKind::LimitsMissing, text));
         }
 
         let Some(mut seen) = self.oom_kills() else { return };
@@ -73,7 +74,7 @@ impl WorkerState {
         let text = format!(
             "still running after the kernel killed {count} of its processes: out of memory, memory_max is {max}"
         );
-        self.report(WorkerEvent::Note("out_of_memory", text));
+        self.report(WorkerEvent::Note(EventKind::OutOfMemory, text));
     }
 
     /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it
@@ -125,7 +126,7 @@ impl WorkerState {
         };
         let is_reported = reported.is_some() && is_own_limit && !has_new_kill;
         if !is_reported {
-            self.report(WorkerEvent::Note("out_of_memory", format!("killed for {text}")));
+            self.report(WorkerEvent::Note(EventKind::OutOfMemory, format!("killed for {text}")));
         }
         self.report(WorkerEvent::OutOfMemory(match exit {
             Exit::Signal(libc::SIGKILL) => {

@@ -57,6 +57,7 @@ use crate::os::process::credentials::CredentialStore;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
 use crate::plan::container::is_internal_hook;
 use crate::plan::{Probe, WorkerPlan};
+use crate::record::events::kinds::EventKind;
 use crate::record::{Record, Stream};
 use crate::runtime::access::console::{Consoles, OpenTerminal};
 use crate::runtime::dispatcher::inbox::{Inbox, Input, Turn};
@@ -443,7 +444,7 @@ impl WorkerState {
             self.context.os.limit_anew(&self.child.path, self.generation.0, resources)
         {
             self.report(WorkerEvent::Note(
-                "limits_missing",
+                EventKind::LimitsMissing,
                 format!("cannot enforce its new limits: {error}"),
             ));
         }

@@ -14,6 +14,7 @@ use crate::plan::mounts::disk_released_by;
 use crate::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
 use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
+use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::runtime::command;
 use crate::runtime::dispatcher::inbox::Input;
@@ -650,7 +651,7 @@ impl WorkerState {
         }
         self.report(match unmount_target(command) {
             Some(_) => WorkerEvent::UnmountFailed(why),
-            None => WorkerEvent::Note("hook_failed", why),
+            None => WorkerEvent::Note(EventKind::HookFailed, why),
         });
     }
 

@@ -12,6 +12,7 @@ use woodward_engine::{Exit, Reason};
 
 use super::throttle::Throttle;
 use super::{MainProcess, WorkerState};
+use crate::record::events::kinds::EventKind;
 use crate::runtime::embedding::task::{self, Body, Notifier, TaskIdentity};
 use crate::runtime::probes::health::WatchdogMessage;
 use crate::runtime::worker::{StartError, WorkerEvent};
@@ -63,7 +64,7 @@ impl WorkerState {
         };
         if !is_over {
             let text = "the task blocks its thread and was abandoned: it cannot start again until it returns";
-            self.report(WorkerEvent::Note("blocked", text.to_owned()));
+            self.report(WorkerEvent::Note(EventKind::Blocked, text.to_owned()));
         }
 
         let reason = if is_over || reason == Reason::Crash { reason } else { Reason::Killed };

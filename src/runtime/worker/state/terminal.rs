@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::{Outcome, WorkerState};
 use crate::os::channels::terminal::Pty;
 use crate::os::{Role, Scope};
+use crate::record::events::kinds::EventKind;
 use crate::record::format;
 use crate::runtime::access::console::OpenTerminal;
 use crate::runtime::worker::WorkerEvent;
@@ -49,7 +50,7 @@ impl WorkerState {
             None => return,
         };
         self.report(WorkerEvent::Note(
-            "console_lost",
+            EventKind::ConsoleLost,
             format!("{why}; restart the service to get a new terminal"),
         ));
     }

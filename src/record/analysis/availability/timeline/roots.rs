@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Cause, Condition, Origin, TimelineBuilder, new_cause, shared};
 use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{BLAME_DELAY, Opened};
 use crate::record::format::is_within;
 
@@ -132,7 +133,14 @@ impl TimelineBuilder {
 
         for path in opened.affected_paths() {
             // A child that has waited since the start of its tree has no event of its own yet.
-            self.ensure_track(&FactLine::note(since, 0, path, 0, "", String::new()));
+            self.ensure_track(&FactLine::plain(
+                since,
+                0,
+                path,
+                0,
+                EventKind::Unknown,
+                String::new(),
+            ));
             let Some(track) = self.tracks.get_mut(path) else { continue };
             if matches!(track.condition, Condition::Planned | Condition::Absent) {
                 track.set(since, Condition::Down, cause.clone());

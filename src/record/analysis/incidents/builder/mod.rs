@@ -639,7 +639,8 @@ impl Builder {
             let since = row.since.map_or(now, |since| since.0);
             if !self.down.contains_key(&row.path) && !self.last_failure.contains_key(&row.path) {
                 let cause = row.reason.clone().unwrap_or_else(|| "it has failed".to_owned());
-                let fact = FactLine::note(since, 0, &row.path, 0, "", String::new());
+                let fact =
+                    FactLine::plain(since, 0, &row.path, 0, EventKind::Unknown, String::new());
                 let number = self.begin(&fact, Kind::Failure, cause);
                 self.drafts[number].incident.failures = 1;
                 self.take_down(&row.path, since, number);
