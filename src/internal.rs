@@ -7,11 +7,14 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 
-use crate::embed::{Builder, Control, Event};
+use crate::embed::{Builder, Control, Event, Exit};
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::EventData;
 
 #[cfg(feature = "program")]
 pub use crate::cli::main;
 pub use crate::embed::events::EventTexts;
+pub use crate::record::events::typed::TreeOutcome;
 pub use crate::util::version::set_commit;
 
 /// Has `builder` pass the [`Control`] to a callback before its start returns.
@@ -37,6 +40,11 @@ impl EventLog {
         self.0.facts("")
     }
 
+    /// Returns the last event in memory in which a tree has ended.
+    pub fn last_tree_end(&self) -> Option<Arc<Event>> {
+        self.recent().into_iter().rfind(|event| event.has_kind(EventKind::TreeEnded))
+    }
+
     /// Subscribes to the events that are recorded from now on.
     pub fn follow(&self) -> broadcast::Receiver<Arc<Event>> {
         self.0.follow_facts()
@@ -45,6 +53,14 @@ impl EventLog {
     /// Returns all events, including those that are only on disk.
     pub async fn history(&self) -> Vec<Event> {
         self.0.history().await
+    }
+}
+
+/// Returns why a tree has ended in `event`, and the exit of the essential child that has caused it.
+pub fn tree_outcome(event: &Event) -> (Option<TreeOutcome>, Option<Exit>) {
+    match event.event() {
+        EventData::TreeEnded { how, exit, .. } => (how, exit),
+        _ => (None, None),
     }
 }
 

@@ -15,6 +15,11 @@ use crate::record::format::span;
 
 /// Returns a clause that explains why a group is where it is.
 pub fn why(why: &Why) -> String {
+    why_it_left(why, "its node")
+}
+
+/// Like [`why`], and calls the group's previous node `node`.
+pub(crate) fn why_it_left(why: &Why, node: &str) -> String {
     match why {
         Why::First => "it had no owner".to_owned(),
         Why::Dead { silent, fenced } => {
@@ -23,15 +28,15 @@ pub fn why(why: &Why) -> String {
                 Some(false) => ", and it could not be fenced",
                 None => "",
             };
-            format!("its node was dead: no heartbeat for {}{fenced}", format_millis(*silent))
+            format!("{node} was dead: no heartbeat for {}{fenced}", format_millis(*silent))
         }
-        Why::Rejoined => "its node rejoined the cluster".to_owned(),
+        Why::Rejoined => format!("{node} rejoined the cluster"),
         Why::GaveUp(detail) => with_detail("it gave up", detail),
         Why::Late => "it was not ready in time".to_owned(),
         Why::NoLink(device) => format!("{device} lost its link on its previous node"),
         Why::Moved(order) => format!("moved by {}", person(order)),
-        Why::Drained(order) => format!("its node is being drained by {}", person(order)),
-        Why::Left => "its node was shut down cleanly".to_owned(),
+        Why::Drained(order) => format!("{node} is being drained by {}", person(order)),
+        Why::Left => format!("{node} was shut down cleanly"),
         Why::Failback => "failback to a preferred node".to_owned(),
         Why::Rollback(detail) => with_detail("its move has failed", detail),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),

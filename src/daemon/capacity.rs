@@ -5,6 +5,7 @@ use woodward_keeper::reserve::{FOR_DAEMON, RESERVE};
 use woodward_keeper::wire::SLOTS;
 
 use crate::plan::{Output, Plan, Probe, WorkerPlan};
+use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it
 /// reserves a fraction of the limit.
@@ -15,7 +16,7 @@ const OVERHEAD: (u64, u64) = (128, 32);
 
 /// Returns a warning with a hint if these trees are too large. It first raises the descriptor
 /// limit, as a run would.
-pub(crate) fn warning(plans: &[Plan]) -> Option<String> {
+pub(crate) fn warning(plans: &[Plan]) -> Option<Diagnostic> {
     // If the limit cannot be raised, the current one is checked.
     let _ = woodward_keeper::raise_descriptors();
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
@@ -25,21 +26,26 @@ pub(crate) fn warning(plans: &[Plan]) -> Option<String> {
 fn warning_for_limit<'w>(
     workers: impl Iterator<Item = &'w WorkerPlan>,
     allowed: u64,
-) -> Option<String> {
+) -> Option<Diagnostic> {
     let (services, theirs) =
         workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
+    let warn = |why: String, hint: String| {
+        let message = format!("cannot run {services} services at once: {why}");
+        Diagnostic::new(Severity::Warning, message).with_hint(hint)
+    };
     if services > SLOTS as u64 {
-        return Some(format!(
-            "warning: cannot run {services} services at once: one woodward supports at most {SLOTS} processes\n\
-             hint: split the services into several trees and run a separate woodward for each"
+        return Some(warn(
+            format!("one woodward supports at most {SLOTS} processes"),
+            "split the services into several trees and run a separate woodward for each".to_owned(),
         ));
     }
+
     let needed = theirs + services.min(OVERHEAD.0) + OVERHEAD.1 + (RESERVE + FOR_DAEMON) as u64;
     let enough = (needed + RESERVED_FOR_STARTS).next_multiple_of(1000);
     (needed + RESERVED_FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
-        format!(
-            "warning: cannot run {services} services at once: the limit of {allowed} file descriptors is too low\n\
-             hint: run `ulimit -Hn {enough}` as root before starting woodward, or set LimitNOFILE={enough} in its unit"
+        warn(
+            format!("the limit of {allowed} file descriptors is too low"),
+            format!("run `ulimit -Hn {enough}` as root before starting woodward, or set LimitNOFILE={enough} in its unit"),
         )
     })
 }
@@ -73,6 +79,7 @@ mod tests {
         );
         let (plan, _) = tree::load(file, &Options { files, ..Options::default() }).expect("a tree");
         warning_for_limit(std::iter::repeat_n(&plan.workers[0], services), allowed)
+            .map(|warning| warning.to_string())
     }
 
     #[test]

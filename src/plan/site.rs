@@ -7,13 +7,13 @@ use woodward_engine::spec::{self, Children, Kind, Order};
 
 use super::{Plan, external};
 use crate::plan::ChildPath;
+use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::values::nearest;
 
-/// Returns a message for each provider that does not exist and for each cycle. A hint may follow on
-/// a second line.
+/// Returns an error for each provider that does not exist and for each cycle.
 ///
 /// Unless `is_whole_site`, a provider in a tree that is not among `plans` is assumed to exist.
-pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
+pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<Diagnostic> {
     if !plans
         .iter()
         .flat_map(|plan| &plan.workers)
@@ -49,16 +49,19 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
                         "also pass the file of tree {tree} on the command line, or check the files one at a time"
                     ),
                 };
-                found.insert(format!(
-                    "{path} waits for {provider}, which none of these trees provides\nhint: {hint}"
-                ));
+                let message =
+                    format!("{path} waits for {provider}, which none of these trees provides");
+                found.insert((message, hint));
             }
             None => {}
         }
     }
 
-    found.extend(graph.cycles());
-    found.into_iter().collect()
+    let hint = "change the order or `after`, so that one of these providers does not need an external child";
+    found.extend(graph.cycles().into_iter().map(|cycle| (cycle, hint.to_owned())));
+
+    let error = |(message, hint)| Diagnostic::new(Severity::Error, message).with_hint(hint);
+    found.into_iter().map(error).collect()
 }
 
 struct TreeContext<'p> {
@@ -196,11 +199,7 @@ impl Graph {
             let links: Vec<String> = waits.iter().copied().zip(nexts.copied()).map(link).collect();
 
             if !links.is_empty() {
-                found.push(format!(
-                    "dependency cycle between hosts: {}\n\
-                     hint: change the order or `after`, so that one of these providers does not need an external child",
-                    links.join("; ")
-                ));
+                found.push(format!("dependency cycle between hosts: {}", links.join("; ")));
             }
         }
         found

@@ -8,6 +8,11 @@ use super::keys::{self, Key, Keys, Kind};
 
 /// Returns the schema in the form in which it is committed, with a final newline.
 pub fn schema() -> String {
+    format!("{:#}\n", as_json())
+}
+
+/// Returns the schema as a value.
+pub(crate) fn as_json() -> Value {
     let mut definitions = Map::new();
     let places = [
         ("supervisor", keys::AT_INNER, &["id"][..]),
@@ -43,8 +48,7 @@ pub fn schema() -> String {
         root.insert("definitions".to_owned(), Value::Object(definitions));
     }
 
-    // Printing a value made of maps and strings cannot fail.
-    serde_json::to_string_pretty(&root).unwrap_or_default() + "\n"
+    root
 }
 
 fn table_schema(keys: Keys, required: &[&str]) -> Value {

@@ -11,6 +11,7 @@ use crate::daemon::existing::other_trees_left;
 use crate::daemon::lost_state;
 use crate::daemon::trees::{self, Trees};
 use crate::os;
+use crate::settings;
 use crate::tools::operations::sweep::terminate_leftovers;
 use crate::util::report::{Code, Failure, end, print};
 use crate::util::values::quantities;
@@ -90,13 +91,15 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
 /// Like [`run::state_name`], but does not advise `woodward run` to an operator who wants to stop
 /// services.
 fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
-    run::state_name(trees, state).map_err(|failure| match failure.code {
-        Code::Usage if trees.files.is_empty() => {
-            Failure::usage(failure.message.replacen("cannot run", "cannot sweep", 1))
-                .hint("name a tree file or the id of a tree: woodward sweep FILE")
+    if trees.files.is_empty() {
+        let directory = settings::load(&[]).map_err(trees::cannot_read_settings)?.settings.trees;
+        if trees::installed_tree_files(&directory).is_err_and(|it| it.code == Code::Usage) {
+            let why = format!("no tree file given, and none in {}", directory.display());
+            return Err(Failure::usage(format!("cannot sweep: {why}"))
+                .hint("name a tree file or the id of a tree: woodward sweep FILE"));
         }
-        _ => failure,
-    })
+    }
+    run::state_name(trees, state)
 }
 
 /// If the arguments are the IDs of trees instead of files, returns the ID that their run state is

@@ -66,20 +66,15 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let mut shared = across_files(&plans, uses_defaults);
     // A single file, or the files of this host, may rely on trees that only other hosts have.
     let is_whole_site = !uses_defaults && files.len() > 1 && plans.len() == files.len();
-    shared.extend(
-        site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)),
-    );
-    ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
+    shared.extend(site::problems(&plans, is_whole_site));
+    ok &= shared.iter().all(|found| found.severity != Severity::Error && !args.strict);
 
     if args.json {
-        let shared: Vec<Value> = shared
-            .iter()
-            .map(|(severity, text)| diagnostic_json_without_position(*severity, text))
-            .collect();
+        let shared: Vec<Value> = shared.iter().map(diagnostic_json).collect();
         report::print(&format!("{}\n", json!({"ok": ok, "files": results, "diagnostics": shared})));
     } else {
-        for (severity, text) in &shared {
-            report::print(&format!("{}: {text}\n", severity_name(*severity)));
+        for diagnostic in &shared {
+            report::print(&format!("{diagnostic}\n"));
         }
     }
     Ok(if ok { Code::Done } else { Code::Config })
@@ -99,7 +94,7 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
         );
         plans.push(plan);
     }
-    warnings.extend(capacity::warning(&plans));
+    warnings.extend(capacity::warning(&plans).map(|warning| warning.to_string()));
     warnings.extend(outside_pacemaker(&plans));
     (plans, warnings)
 }
@@ -119,24 +114,27 @@ fn default_files() -> Result<Vec<PathBuf>, Failure> {
 
 /// Returns the problems that involve the host or several trees. `run_together` trees must have
 /// distinct ids.
-fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
+fn across_files(plans: &[Plan], run_together: bool) -> Vec<Diagnostic> {
     let mut found = Vec::new();
     // The settings are read only if a tree needs them.
     if plans.iter().any(|plan| plan.failover.as_ref().is_some_and(|failover| failover.strict)) {
         let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_default();
         let all = plans.iter().flat_map(|plan| split_brain_risks(plan, &settings));
-        found.extend(all.map(|split| (Severity::Warning, split)));
+        found.extend(all.map(|split| Diagnostic::new(Severity::Warning, split)));
     }
-    if let Some(warning) = capacity::warning(plans) {
-        found.push((Severity::Warning, warning.trim_start_matches("warning: ").to_owned()));
-    }
+    found.extend(capacity::warning(plans));
     for (n, plan) in plans.iter().enumerate() {
         if run_together && plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
-            found.push((Severity::Error, format!("two trees are called {}", plan.tree.id)));
+            found.push(Diagnostic::new(
+                Severity::Error,
+                format!("two trees are called {}", plan.tree.id),
+            ));
         }
     }
     found.extend(
-        together::contradictions(plans).iter().map(|wrong| (Severity::Error, wrong.to_string())),
+        together::contradictions(plans)
+            .into_iter()
+            .map(|wrong| Diagnostic::new(Severity::Error, wrong)),
     );
     found
 }
@@ -177,7 +175,8 @@ fn check(
     let summary = summary(&diagnostics);
     let of_services =
         plan.iter().flat_map(|plan| unused_hook_note(plan).into_iter().chain(engine_note(plan)));
-    let note = of_services.reduce(|all, next| all + &next);
+    // The JSON has one field for all notes, in which only the first lacks its label.
+    let note = of_services.reduce(|all, next| format!("{all}\nnote: {next}"));
     match &plan {
         Some(plan) => {
             let mut services = pluralize(plan.workers.len() - tasks, "service");
@@ -194,14 +193,15 @@ fn check(
                 text +=
                     "note: only a program that embeds this tree can run it, because it has tasks\n";
             }
-            text += note.as_deref().unwrap_or_default();
+            text.extend(note.iter().map(|note| format!("note: {note}\n")));
         }
         None => text += &format!("{summary}; nothing was changed\n"),
     }
 
     let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
-    let missing =
-        missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
+    let missing = missing
+        .into_iter()
+        .map(|missing| diagnostic_json(&Diagnostic::new(Severity::Warning, missing)));
     let json = json!({
         "file": file.display().to_string(),
         "ok": ok,
@@ -209,7 +209,7 @@ fn check(
         "services": plan.as_ref().map(|plan| plan.workers.len() - tasks),
         "tasks": plan.as_ref().map(|_| tasks),
         "diagnostics": diagnostics.iter().map(diagnostic_json).chain(missing).collect::<Vec<_>>(),
-        "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
+        "note": note,
     });
     Checked { text, json, ok, plan }
 }
@@ -222,7 +222,7 @@ fn unused_hook_note(plan: &Plan) -> Option<String> {
     let paths = affected.map(|worker| &*worker.path).collect::<Vec<_>>().join(", ");
 
     (!paths.is_empty()).then(|| {
-        format!("note: woodward does not run `after_ready` for a one-shot; move it into the `command` of {paths}\n")
+        format!("woodward does not run `after_ready` for a one-shot; move it into the `command` of {paths}")
     })
 }
 
@@ -242,8 +242,8 @@ fn engine_note(plan: &Plan) -> Option<String> {
         return None;
     }
     Some(format!(
-        "note: podman and docker are both installed, and podman, which does not see Docker's images and volumes, \
-         runs {}; set `engine` in `container` to choose\n",
+        "podman and docker are both installed, and podman, which does not see Docker's images and volumes, \
+         runs {}; set `engine` in `container` to choose",
         paths.join(", ")
     ))
 }
@@ -264,22 +264,6 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
         "column": place.map(|place| place.column),
         "hint": diagnostic.shown_hint(),
         "allowed": diagnostic.allowed,
-    })
-}
-
-/// Returns the JSON form of a problem that has no position in a file.
-fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
-    let (message, hint) =
-        text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
-    let message = message.to_owned();
-    let hint = hint.map(str::to_owned);
-    diagnostic_json(&Diagnostic {
-        severity,
-        message,
-        place: None,
-        excerpt: None,
-        hint,
-        allowed: None,
     })
 }
 

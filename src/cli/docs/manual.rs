@@ -175,7 +175,7 @@ fn tree_file_page() -> String {
     );
     page.push('\n');
     // The schema is generated from the key tables of the tree file parser.
-    let schema: serde_json::Value = serde_json::from_str(&schema::schema()).unwrap_or_default();
+    let schema = schema::as_json();
     let places = [
         ("KEYS OF THE TREE", schema.get("properties")),
         ("KEYS OF A SUPERVISOR", schema.pointer("/definitions/supervisor/properties")),

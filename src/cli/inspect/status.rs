@@ -56,14 +56,16 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     if !args.watch {
         return report::end(show(&args).and_then(|shown| {
-            report::print(&shown.text);
+            report::print(&shown.content.into_text()?);
             shown.failure.map_or(Ok(Code::Done), Err)
         }));
     }
     watch(|| {
-        show(&args).map(|shown| match shown.failure {
-            Some(failure) => format!("{}\n{failure}\n", shown.text),
-            None => shown.text,
+        let StatusOutput { content, failure } = show(&args)?;
+        let text = content.into_text()?;
+        Ok(match failure {
+            Some(failure) => format!("{text}\n{failure}\n"),
+            None => text,
         })
     })
 }
@@ -78,9 +80,24 @@ pub(in crate::cli) fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
 
 /// The result of one status query.
 struct StatusOutput {
-    text: String,
-    /// Why the text is incomplete, or is only the last known state.
+    content: Content,
+    /// Why the content is incomplete, or is only the last known state.
     failure: Option<Failure>,
+}
+
+enum Content {
+    Text(String),
+    /// The rows for `--json`.
+    Rows(Report),
+}
+
+impl Content {
+    fn into_text(self) -> Result<String, Failure> {
+        match self {
+            Content::Text(text) => Ok(text),
+            Content::Rows(report) => json(&report),
+        }
+    }
 }
 
 fn show(args: &Args) -> Result<StatusOutput, Failure> {
@@ -148,16 +165,16 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
         }
     }
 
-    let text = if args.json {
+    let content = if args.json {
         let is_top =
             |path: &str| !ChildPath::new(path).ancestors().any(|above| seen.contains(above));
-        json(&merged(
+        Content::Rows(merged(
             parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report),
-        ))?
+        ))
     } else {
-        parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n")
+        Content::Text(parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n"))
     };
-    Ok(StatusOutput { text, failure })
+    Ok(StatusOutput { content, failure })
 }
 
 /// Shows one path in detail, or everything if there is none.
@@ -173,24 +190,26 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
                 return Err(failure);
             }
 
-            let text = if args.json {
-                json(&merged(absent.iter().map(last_known_json)))?
+            let content = if args.json {
+                Content::Rows(merged(absent.iter().map(last_known_json)))
             } else {
-                absent.iter().filter_map(|last| absent_tree_note(args, last, true)).collect()
+                Content::Text(
+                    absent.iter().filter_map(|last| absent_tree_note(args, last, true)).collect(),
+                )
             };
-            return Ok(StatusOutput { text, failure: Some(failure) });
+            return Ok(StatusOutput { content, failure: Some(failure) });
         }
         Err(failure) => return Err(failure),
     };
 
-    let text = match path {
+    let content = match path {
         Some(path) => show_one(args, &client, path),
         None => show_all(args, &client, |_| false),
     };
-    match text {
-        Ok(text) => {
+    match content {
+        Ok(content) => {
             let silent = if path.is_none() { client.silent() } else { None };
-            Ok(StatusOutput { text, failure: silent.map(|silent| silent.clone().into()) })
+            Ok(StatusOutput { content, failure: silent.map(|silent| silent.clone().into()) })
         }
         // The path may belong to a tree whose own daemon is not running. If another node runs it,
         // an old history on this node is irrelevant.
@@ -216,7 +235,7 @@ fn show_all(
     args: &Args,
     client: &Client,
     is_installed: impl Fn(&str) -> bool,
-) -> Result<String, Failure> {
+) -> Result<Content, Failure> {
     let mut pages = Vec::new();
     let mut everything = Report::default();
     let mut lists = Vec::new();
@@ -258,7 +277,7 @@ fn show_all(
         let is_reported =
             |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
         everything.extend(merged(absent.iter().filter(is_reported).map(last_known_json)));
-        return json(&everything);
+        return Ok(Content::Rows(everything));
     }
     for last in &mut absent {
         add_time_in_running_daemon(client, last);
@@ -267,7 +286,7 @@ fn show_all(
 
     lists.extend(absent.iter().map(LastKnown::problems));
     pages.extend(draw_problems(args, &ProblemList::merge(lists)));
-    Ok(pages.join("\n"))
+    Ok(Content::Text(pages.join("\n")))
 }
 
 /// Corrects when a tree was last seen, if it has been removed from a daemon that is still running.
@@ -339,15 +358,15 @@ fn absent_tree_note(args: &Args, last: &LastKnown, silent: bool) -> Option<Strin
     Some(wrap_hanging(&Style::for_stdout().for_locale(&text)).join("\n") + "\n")
 }
 
-fn show_one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
+fn show_one(args: &Args, client: &Client, asked: &str) -> Result<Content, Failure> {
     let (endpoint, path) = client
         .locate(asked)
         .map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
     let report = client.status(endpoint, &path)?;
     if args.json {
-        return json(&with_problems(client, endpoint, &path, report));
+        return Ok(Content::Rows(with_problems(client, endpoint, &path, report)));
     }
-    details(args, client, endpoint, &path, &report)
+    details(args, client, endpoint, &path, &report).map(Content::Text)
 }
 
 /// Returns the detailed view of `path`, whose subtree is `report`.
@@ -542,23 +561,23 @@ fn show_last_known(
         return Err(unknown);
     }
 
-    let text = match path {
+    let content = match path {
         Some(asked) => {
             let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
             let report = last.report().subtree(&path).with_problems(last.problems());
             if args.json {
-                json(&report)?
+                Content::Rows(report)
             } else {
                 let mut pages = vec![draw_last_known(args, last, &report, false)];
                 pages.extend(draw_problems(args, &last.problems()));
-                pages.join("\n")
+                Content::Text(pages.join("\n"))
             }
         }
-        None if args.json => json(&merged(known.iter().map(last_known_json)))?,
-        None => summarize_last_known(args, &known, clock::wall()),
+        None if args.json => Content::Rows(merged(known.iter().map(last_known_json))),
+        None => Content::Text(summarize_last_known(args, &known, clock::wall())),
     };
 
-    Ok(StatusOutput { text, failure: Some(offline::with_leftovers_hint(absent, &known)) })
+    Ok(StatusOutput { content, failure: Some(offline::with_leftovers_hint(absent, &known)) })
 }
 
 /// Formats the trees that are not running.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::register::Phase;
@@ -14,6 +13,7 @@ use super::status::Foretold;
 use crate::cluster::Handle;
 use crate::cluster::lookup::{is_in_phase, node_of};
 use crate::control::message::ApiError;
+use crate::record::analysis::condition::Report;
 use crate::util::report::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,22 +159,18 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, A
 /// `None` if there are no such groups.
 pub(in crate::control) fn degraded_rows(
     handle: &Handle,
-    rows: impl FnOnce() -> Vec<u8>,
-) -> Option<Vec<Value>> {
+    report: impl FnOnce() -> Report,
+) -> Option<Report> {
     let mut groups = promised_groups(handle);
     groups.retain(|(_, owner)| owner == handle.node());
     if groups.is_empty() {
         return None;
     }
 
-    let verdict = in_failsafe_mode(handle.node());
-    let mut rows: Vec<Value> = serde_json::from_slice(&rows()).ok()?;
-    for row in rows.iter_mut().filter(|row| row["condition"] == "healthy") {
-        if groups.iter().any(|(group, _)| row["path"] == **group) {
-            row["condition"] = json!(verdict.condition);
-            row["condition_reason"] = json!(verdict.reason);
-        }
+    let mut report = report();
+    for (group, _) in &groups {
+        report.overrule_healthy(group, in_failsafe_mode(handle.node()));
     }
 
-    Some(rows)
+    Some(report)
 }

@@ -51,8 +51,6 @@ const CLOSED: [&str; 5] = [
 /// How the warnings of ssh begin, which never cause a failure. OpenSSH 10 prints lines with
 /// asterisks about a server without post-quantum key exchange.
 const WARNINGS: [&str; 2] = ["Warning: Permanently added", "** "];
-/// Begins the reason for a connection that the server closed before the login.
-const DROPPED: &str = "the server closed the connection before the login";
 /// How many dropped connections are retried at a time. By default, sshd drops some while ten logins
 /// are under way.
 const RETRY_SLOTS: usize = 5;
@@ -109,7 +107,7 @@ impl Transport {
         let mut answer = self.survey_once(host, link, query).await;
         let mut slot = None;
         for delay in RETRY_DELAYS {
-            if !answer.as_ref().is_err_and(|problem| problem.error.contains(DROPPED)) {
+            if !answer.as_ref().is_err_and(|failed| failed.was_dropped) {
                 break;
             }
             if slot.is_none() {
@@ -118,7 +116,7 @@ impl Transport {
             tokio::time::sleep(Duration::from_millis(delay)).await;
             answer = self.survey_once(host, None, query).await;
         }
-        answer
+        answer.map_err(|failed| failed.problem)
     }
 
     async fn survey_once(
@@ -126,7 +124,7 @@ impl Transport {
         host: &str,
         link: Option<Link>,
         query: &Query,
-    ) -> Result<(Link, Survey), ApiError> {
+    ) -> Result<(Link, Survey), FailedAttempt> {
         let ask = async {
             let link = match link.filter(|link| link.lost.get().is_none()) {
                 Some(link) => link,
@@ -152,11 +150,12 @@ impl Transport {
             Err(ApiError::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why)
                 .hint(format!(
                     "check the host with ssh {host} woodward status, or raise --host-timeout"
-                )))
+                ))
+                .into())
         })
     }
 
-    async fn connect(&self, host: &str) -> Result<Link, ApiError> {
+    async fn connect(&self, host: &str) -> Result<Link, FailedAttempt> {
         let (mut ssh, stream) = self.spawn(host).map_err(|error| {
             let why = format!("cannot run {}: {error}", self.ssh[0]);
             ApiError::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why)
@@ -235,7 +234,8 @@ impl Transport {
     }
 
     /// Explains why the bridge did not start, from the exit code and the last error message of ssh.
-    fn explain(&self, host: &str, code: Option<i32>, message: &str) -> ApiError {
+    fn explain(&self, host: &str, code: Option<i32>, message: &str) -> FailedAttempt {
+        let mut was_dropped = false;
         let (why, hint) = match code {
             Some(126 | 127) => (
                 format!("woodward is not installed there, or is not in the PATH ({message})"),
@@ -249,15 +249,31 @@ impl Transport {
             _ => {
                 let words = [&self.ssh[..], &[host.to_owned()], &self.program[..]].concat();
                 let command = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
-                let why = if CLOSED.iter().any(|start| message.starts_with(start)) {
-                    format!("{DROPPED} ({message})")
+                was_dropped = CLOSED.iter().any(|start| message.starts_with(start));
+                let why = if was_dropped {
+                    format!("the server closed the connection before the login ({message})")
                 } else {
                     message.to_owned()
                 };
                 (why, format!("check that this works without a prompt: {command} --version"))
             }
         };
-        ApiError::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why).hint(hint)
+        let problem =
+            ApiError::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why);
+        FailedAttempt { problem: problem.hint(hint), was_dropped }
+    }
+}
+
+/// An attempt to get the survey of a host that has failed.
+struct FailedAttempt {
+    problem: ApiError,
+    /// Whether the server has closed the connection before the login, which is worth a retry.
+    was_dropped: bool,
+}
+
+impl From<ApiError> for FailedAttempt {
+    fn from(problem: ApiError) -> FailedAttempt {
+        FailedAttempt { problem, was_dropped: false }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::mpsc::Receiver;
 
@@ -75,19 +74,19 @@ fn state_code(state: &str) -> i64 {
     }
 }
 
-/// Reads the lines of a start or a stop until its outcome or, unless the client `waits`, until it
+/// Reads the steps of a start or a stop until its outcome or, unless the client `waits`, until it
 /// has begun.
-async fn outcome(mut lines: Receiver<Bytes>, waits: bool) -> Result<(), CommandError> {
+async fn outcome(mut steps: Receiver<Step>, waits: bool) -> Result<(), CommandError> {
     let mut program_error = None;
-    while let Some(line) = lines.recv().await {
-        match serde_json::from_slice(&line) {
-            Ok(Step::Fact(fact)) => match fact.event() {
+    while let Some(step) = steps.recv().await {
+        match step {
+            Step::Fact(fact) => match fact.event() {
                 EventData::StartFailed { program, .. } => program_error = program,
                 EventData::Started { .. } | EventData::Asked { .. } if !waits => return Ok(()),
                 _ => {}
             },
-            Ok(Step::Outcome { problem: None, .. }) => return Ok(()),
-            Ok(Step::Outcome { problem: Some(problem), .. }) => {
+            Step::Outcome { problem: None, .. } => return Ok(()),
+            Step::Outcome { problem: Some(problem), .. } => {
                 return Err(
                     program_error.map_or(CommandError::Other(problem.error), CommandError::Program)
                 );
@@ -223,8 +222,8 @@ impl Call<'_> {
         let begun: Vec<_> = found.iter().map(begin).collect();
 
         let mut results = Vec::new();
-        for (info, lines) in found.iter().zip(begun) {
-            let result = self.finish(&listing, info, action, lines).await;
+        for (info, steps) in found.iter().zip(begun) {
+            let result = self.finish(&listing, info, action, steps).await;
             if is_single {
                 return result.map(|()| true.into());
             }
@@ -240,20 +239,20 @@ impl Call<'_> {
         Ok(results.into())
     }
 
-    /// Completes the action for one process. `lines` belong to a start or a stop that has begun.
+    /// Completes the action for one process. `steps` belong to a start or a stop that has begun.
     async fn finish(
         &self,
         listing: &Listing,
         info: &Info<'_>,
         action: Action<'_>,
-        lines: Option<Receiver<Bytes>>,
+        steps: Option<Receiver<Step>>,
     ) -> Result<(), RpcFault> {
         let handle = &self.server.handle;
         let path = &info.process.path;
 
-        match (action, lines) {
-            (Action::Start { waits } | Action::Stop { waits }, Some(lines)) => {
-                outcome(lines, waits)
+        match (action, steps) {
+            (Action::Start { waits } | Action::Stop { waits }, Some(steps)) => {
+                outcome(steps, waits)
                     .await
                     .map_err(|error| self.fault(listing, info, action, error))
             }

@@ -337,7 +337,7 @@ impl Writer {
             }
             why => {
                 let from = owner.from.as_deref().unwrap_or("its node");
-                format!("because {}", messages::why(why).replacen("its node", from, 1))
+                format!("because {}", messages::why_it_left(why, from))
             }
         })
     }

@@ -250,7 +250,8 @@ pub enum ProgramError {
 
 /// Why a tree has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TreeOutcome {
+#[allow(missing_docs, reason = "the names are the documentation")]
+pub enum TreeOutcome {
     Stopped,
     Essential,
     GaveUp,

@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use super::runbooks::is_pool;
 use crate::plan::Plan;
+#[cfg(feature = "full")]
+use crate::record::analysis::condition::{Conditions, Report};
 use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, json_array};
 use crate::record::analysis::why::Why;
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
+#[cfg(feature = "full")]
+use crate::record::state::Moment;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::{CompactView, Handle};
 use crate::util::values::timestamps::Timestamp;
@@ -99,8 +103,8 @@ impl Handle {
         self.record.explain(path, &self.corrected_states(&view.select(view.around(path))), zone)
     }
 
-    /// Returns the rows at and below `top` with their conditions, as a JSON array.
-    pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
+    /// Returns the view that the status of `top` needs, and the additional fields of its rows.
+    fn status_sources(&self, top: &str) -> (Arc<CompactView>, Externals) {
         let whole = self.view.load_full();
         let view =
             if top.is_empty() { whole.clone() } else { Arc::new(whole.select(whole.around(top))) };
@@ -129,6 +133,28 @@ impl Handle {
             externals.entry(wait.path.clone()).or_default().waits.push(wait);
         }
 
+        (view, externals)
+    }
+
+    /// Returns the rows at and below `top` with their conditions.
+    #[cfg(feature = "full")]
+    pub(crate) fn status_report(&self, top: &str) -> Report {
+        let (view, externals) = self.status_sources(top);
+        let dropped = self.record.dropped_within(top);
+        let mut rows = self.corrected_states(&view);
+        let conditions = Conditions::compute(rows.iter().map(Cow::Borrowed), Moment::now());
+
+        for row in &mut rows {
+            row.dropped_lines =
+                row.dropped_lines.max(dropped.get(&*row.path).copied().unwrap_or(0));
+        }
+        Report { rows, conditions, externals }.subtree(top)
+    }
+
+    /// Returns the rows at and below `top` with their conditions, as a JSON array. Only one row at a
+    /// time is in memory in its full form.
+    pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
+        let (view, externals) = self.status_sources(top);
         let dropped = self.record.dropped_within(top);
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
         if self.clock_jump().is_some() {

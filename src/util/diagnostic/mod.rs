@@ -70,6 +70,10 @@ impl Diagnostic {
         self
     }
 
+    pub(crate) fn with_hint(self, hint: String) -> Diagnostic {
+        Diagnostic { hint: Some(hint), ..self }
+    }
+
     /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
     pub(crate) fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
         if hint.is_some() {

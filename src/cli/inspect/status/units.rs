@@ -2,14 +2,11 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::{
-    Args, StatusOutput, absent_tree_note, absent_trees, bare_page, draw_problems, json, show_all,
-    show_selection,
+    Args, Content, StatusOutput, absent_tree_note, absent_trees, bare_page, draw_problems,
+    show_all, show_selection,
 };
 use crate::cli::installed::{Division, Selected};
-use crate::control::target::invalid_response;
 use crate::record::analysis::condition::Report;
 use crate::ui::page::{Page, tables};
 use crate::util::report::{Code, Failure};
@@ -18,6 +15,7 @@ use crate::util::report::{Code, Failure};
 pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Failure> {
     let has_other_trees = division.trees.len() > 1 || division.has_other_daemons();
     let mut parts = Vec::new();
+    let mut rows = Report::default();
     let mut failure = None;
 
     for tree in &division.trees {
@@ -30,11 +28,11 @@ pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Fai
         };
         for top in &tree.tops {
             let report = whole.subtree(top);
-            parts.push(if args.json {
-                json(&report)?
+            if args.json {
+                rows.extend_with_new(report);
             } else {
-                draw(args, tree, top, &report, has_other_trees)
-            });
+                parts.push(draw(args, tree, top, &report, has_other_trees));
+            }
         }
         if !args.json {
             parts.extend(draw_problems(args, &tree.units.problems(&whole).about(&tree.tops)));
@@ -43,15 +41,18 @@ pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Fai
 
     match show_daemons(args, division) {
         Ok(shown) => {
-            parts.push(shown.text);
+            match shown.content {
+                Content::Text(text) => parts.push(text),
+                Content::Rows(report) => rows.extend_with_new(report),
+            }
             failure = failure.or(shown.failure);
         }
         Err(unreachable) => failure = failure.or(Some(unreachable)),
     }
 
     parts.retain(|part| !part.is_empty());
-    let text = if args.json { join_arrays(&parts)? } else { parts.join("\n") };
-    Ok(StatusOutput { text, failure: failure.or_else(|| not_running(args, division)) })
+    let content = Content::Text(if args.json { json_of(rows) } else { parts.join("\n") });
+    Ok(StatusOutput { content, failure: failure.or_else(|| not_running(args, division)) })
 }
 
 fn show_daemons(args: &Args, division: &Division) -> Result<StatusOutput, Failure> {
@@ -61,21 +62,23 @@ fn show_daemons(args: &Args, division: &Division) -> Result<StatusOutput, Failur
 
     match &division.client {
         Ok(client) => Ok(StatusOutput {
-            text: show_all(args, client, |path| division.covers(path))?,
+            content: show_all(args, client, |path| division.covers(path))?,
             failure: client.silent().map(|silent| silent.clone().into()),
         }),
         Err(failure) if failure.code == Code::NoDaemon => {
             let mut absent = absent_trees(args, &[], false);
             absent.retain(|last| !last.rows.iter().any(|row| division.covers(&row.path)));
 
-            let text = if args.json {
-                json(&super::merged(
+            let content = if args.json {
+                Content::Rows(super::merged(
                     absent.iter().filter(|last| last.is_lost()).map(|last| last.report()),
-                ))?
+                ))
             } else {
-                absent.iter().filter_map(|last| absent_tree_note(args, last, false)).collect()
+                Content::Text(
+                    absent.iter().filter_map(|last| absent_tree_note(args, last, false)).collect(),
+                )
             };
-            Ok(StatusOutput { text, failure: None })
+            Ok(StatusOutput { content, failure: None })
         }
         Err(failure) => Err(failure.clone()),
     }
@@ -107,15 +110,10 @@ fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_tree
     }
 }
 
-/// Joins JSON arrays of rows. A pattern can select a row both through a unit and through its
-/// daemon.
-fn join_arrays(parts: &[String]) -> Result<String, Failure> {
+/// Formats the rows with their keys in alphabetical order. Each path appears once, although several
+/// daemons can have a row for the same supervisor.
+fn json_of(mut report: Report) -> String {
     let mut seen = HashSet::new();
-    let mut rows = Vec::new();
-    for part in parts {
-        let more: Vec<Value> =
-            serde_json::from_str(part).map_err(|error| invalid_response(&error))?;
-        rows.extend(more.into_iter().filter(|row| seen.insert(row["path"].to_string())));
-    }
-    Ok(format!("{:#}\n", Value::Array(rows)))
+    report.rows.retain(|row| seen.insert(row.path.clone()));
+    format!("{:#}\n", serde_json::json!(report))
 }

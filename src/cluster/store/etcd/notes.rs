@@ -38,12 +38,12 @@ impl Notes {
 
 /// Encodes a value, with `note` added if the value is the state of a group.
 pub(super) fn encode(value: &Value, note: &Json) -> String {
-    let plain = codec::value(value);
-    match (value, serde_json::from_str(&plain)) {
-        (Value::State(_), Ok(Json::Object(mut state))) if !note.is_null() => {
-            state.insert(FIELD.to_owned(), note.clone());
-            Json::Object(state).to_string()
+    match value {
+        Value::State(state) if !note.is_null() => {
+            let mut json = codec::state_json(state);
+            json[FIELD] = note.clone();
+            json.to_string()
         }
-        _ => plain,
+        _ => codec::value(value),
     }
 }
