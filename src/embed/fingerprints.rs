@@ -125,6 +125,8 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
 mod tests {
     use super::*;
     use crate::plan::external::External;
+    use crate::plan::scheduling::{CpuScheduling, IoScheduling};
+    use crate::plan::{Resource, Stdin};
 
     #[test]
     fn a_service_without_newer_keys_keeps_its_released_fingerprint() {
@@ -143,5 +145,26 @@ mod tests {
 
         worker.identity.cpu_affinity = vec![1];
         assert_ne!(fingerprint(&worker, &HashSet::new()), released);
+    }
+
+    /// The text contains the `Debug` output of these types, so a new name for one of their fields
+    /// or variants would restart services. `tests/released/fingerprints.rs` covers the other types.
+    #[test]
+    fn limits_and_scheduling_keep_their_released_text() {
+        let mut worker = WorkerPlan { stdin: Stdin::Open, ..WorkerPlan::default() };
+        worker.identity.limits = vec![(Resource::Nofile, 1, 2)];
+        worker.identity.scheduling = Scheduling {
+            cpu: Some(CpuScheduling { policy: 1, priority: 2, reset_on_fork: true }),
+            io: Some(IoScheduling { class: 2, priority: Some(4) }),
+        };
+
+        let text = fingerprint(&worker, &HashSet::new());
+        for released in [
+            "limits: [(Nofile, 1, 2)] } None [] Open Sandbox {",
+            "] Scheduling { cpu: Some(CpuScheduling { policy: 1, priority: 2, reset_on_fork: true }), \
+             io: Some(IoScheduling { class: 2, priority: Some(4) }) }",
+        ] {
+            assert!(text.contains(released), "{released} is not in {text}");
+        }
     }
 }
