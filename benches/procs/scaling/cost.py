@@ -1,14 +1,13 @@
 """Measures the CPU time and the peak memory of a command, and of the servers that work for it."""
 
+import math
 import os
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-
-# A command that needs more CPU seconds is killed, and its row misses the target.
-CPU_LIMIT = 20
 
 
 @dataclass(frozen=True)
@@ -16,20 +15,18 @@ class Cost:
     seconds: float = 0
     kib: int = 0
     output_bytes: int = 0
-
-    def was_killed(self) -> bool:
-        # Linux enforces the limit with a coarser clock.
-        return self.seconds > 0.8 * CPU_LIMIT
+    was_killed: bool = False
 
 
 Costs = dict[str, Cost]
 
 
 class Runner:
-    """Runs the program with a socket and directories of its own."""
+    """Runs the program with a socket and directories of its own. A command is killed after `cpu_limit` seconds of CPU time."""
 
-    def __init__(self, program: Path, home: Path) -> None:
+    def __init__(self, program: Path, home: Path, cpu_limit: float) -> None:
         self.program, self.home = program, home
+        self.limits = ["prlimit", f"--cpu={math.ceil(cpu_limit)}:", "--core=0"]
         self.state, self.socket, self.output = home / "state", home / "sock", home / "output"
         self.environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -41,13 +38,14 @@ class Runner:
     def run(self, *arguments: str | Path, codes: Iterable[int] = (0,)) -> Cost:
         # A child of Python would inherit Python's peak memory, so GNU time starts the command.
         peak = self.home / "peak"
-        command = ["time", "-q", "-f", "%M", "-o", peak, "prlimit", f"--cpu={CPU_LIMIT}:", self.program, *arguments]
+        command = ["time", "-q", "-f", "%M", "-o", peak, *self.limits, self.program, *arguments]
         with self.output.open("wb") as output:
             process = subprocess.Popen([str(part) for part in command], env=self.environment, stdout=output, stderr=output)
             _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
-        cost = Cost(usage.ru_utime + usage.ru_stime, int(peak.read_text()), self.output.stat().st_size)
-        if process.returncode not in codes and not cost.was_killed():
+        was_killed = process.returncode == 128 + signal.SIGXCPU
+        cost = Cost(usage.ru_utime + usage.ru_stime, int(peak.read_text()), self.output.stat().st_size, was_killed)
+        if process.returncode not in codes and not was_killed:
             message = self.output.read_text(errors="replace")[-2000:]
             raise SystemExit(f"cannot measure {' '.join(map(str, arguments))}: exit {process.returncode}\n{message}")
         return cost
@@ -68,4 +66,4 @@ def with_servers(pids: list[int], action: Callable[[], Cost]) -> Cost:
         Path(f"/proc/{pid}/clear_refs").write_text("5")
     before = cpu_seconds(pids)
     own = action()
-    return Cost(own.seconds + cpu_seconds(pids) - before, own.kib + sum(map(peak_kib, pids)), own.output_bytes)
+    return replace(own, seconds=own.seconds + cpu_seconds(pids) - before, kib=own.kib + sum(map(peak_kib, pids)))
