@@ -209,6 +209,13 @@ impl Engine {
     /// removed or changed.
     pub(crate) fn apply_part(&mut self, node_index: NodeIndex, part: ApplyPart) {
         self.current_incident = part.incident;
+        if !Arc::ptr_eq(&self.nodes[node_index].sup, &part.sup) {
+            // The embedder's rows also show settings that the engine does not know.
+            for child_index in self.list_children(node_index) {
+                self.mark_dirty(child_index);
+            }
+        }
+
         let conflicting =
             self.find_operations(node_index, |op| !self.can_apply_beside(node_index, op, &part));
 
@@ -273,7 +280,7 @@ impl Engine {
         self.stop_before_swap(node_index, swap, &conflicting);
         self.note_pending_swap(node_index);
         self.schedule_early_starts(node_index);
-        self.mark_children_dirty(node_index);
+        self.mark_involved_children_dirty(node_index);
     }
 
     /// In dependency order, takes the pending swap of an earlier part, and cancels its stops that
@@ -602,9 +609,23 @@ impl Engine {
         self.child[child_index].was_ready = false;
     }
 
-    pub(super) fn mark_children_dirty(&mut self, node_index: NodeIndex) {
-        for child_index in self.list_children(node_index) {
-            self.mark_dirty(child_index);
+    /// Marks the children whose row or saved state can depend on the progress of an apply. It leaves
+    /// out those that only stay up or done, because an apply can have a round for each child.
+    pub(super) fn mark_involved_children_dirty(&mut self, node_index: NodeIndex) {
+        let node = &self.nodes[node_index];
+        let is_unsteady = |&it: &ChildIndex| match self.child[it].state {
+            ChildStatus::Up { ready: true } => self.child[it].mark,
+            ChildStatus::Done => self.is_postponed(it),
+            _ => true,
+        };
+
+        let mut involved: Vec<ChildIndex> = self.children(node_index).filter(is_unsteady).collect();
+        involved.extend(node.ops.iter().flat_map(|op| op.stop.iter().chain(op.start.iter())));
+        involved.extend(node.pending_swap().into_iter().flat_map(|swap| &swap.must_be_down));
+        for child_index in involved {
+            if self.is_child_of(child_index, node_index) {
+                self.mark_dirty(child_index);
+            }
         }
     }
 
@@ -616,6 +637,7 @@ impl Engine {
         was_listed: bool,
         token: ApplyToken,
     ) {
+        self.mark_involved_children_dirty(node_index);
         let all = self.list_children(node_index);
         for &child_index in &all {
             self.unlink_edges(child_index);
@@ -657,7 +679,6 @@ impl Engine {
                 ..old
             });
         }
-        self.mark_children_dirty(node_index);
         self.wake(node_index);
     }
 
@@ -797,6 +818,9 @@ impl Engine {
     /// was started with.
     pub(super) fn update_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let wanted = item.key;
+        if !Arc::ptr_eq(&self.child[child_index].item, &item) {
+            self.mark_dirty(child_index);
+        }
         self.replace_spec(child_index, item);
         self.set_wanted_key(child_index, wanted);
         // If the new plan removes the readiness probe, a child that waits for it would otherwise
@@ -812,6 +836,7 @@ impl Engine {
 
     fn set_wanted_key(&mut self, child_index: ChildIndex, key: Key) {
         let child = &mut self.child[child_index];
+        let before = (child.wanted_key, child.history.trial, child.history.trial_by_operator);
         child.wanted_key = key;
         // If a release that was applied during an outage has failed, its rollback must be able to
         // start too.
@@ -835,7 +860,9 @@ impl Engine {
             }
             _ => {}
         }
-        self.paths.touch(self.child[child_index].path);
+        if before != (key, child.history.trial, child.history.trial_by_operator) {
+            self.mark_dirty(child_index);
+        }
     }
 
     /// Creates path records for newly planned children, and marks those of removed children to be

@@ -103,7 +103,7 @@ impl Engine {
         for &child_index in &early {
             self.queue_trial(child_index);
         }
-        self.mark_children_dirty(node_index);
+        self.mark_involved_children_dirty(node_index);
         let may_wait = |&it: &ChildIndex| {
             self.has_obstacle_in_apply(it) || !self.child[it].item.optional_after().is_empty()
         };

@@ -526,8 +526,11 @@ impl Engine {
         for &position in order.waiting.values().flatten() {
             self.give_turn(self.child_of_member(&order.members[position]));
         }
+        // The row of a service that is up does not show what it waits for.
         for member in order.members.iter().filter(|it| it.is_postponed) {
-            if let Some(child_index) = self.child_of_member(member) {
+            if let Some(child_index) = self.child_of_member(member)
+                && !self.is_serving(member)
+            {
                 self.mark_dirty(child_index);
             }
         }

@@ -135,6 +135,46 @@ fn a_step_of_a_chain_changes_only_the_rows_at_its_head() {
 }
 
 #[test]
+fn a_round_of_an_apply_changes_only_the_rows_that_it_restarts() {
+    let mut runner = ScriptRunner::new(&chain(50));
+    runner.add_plan("new", &chain(50).replace(" probe", " probe key=1"));
+    runner.input("boot");
+    for n in 0..50 {
+        runner.input(&format!("s{n} ready"));
+    }
+    runner.input("apply of new");
+
+    for n in 0..50 {
+        runner.engine.take_changed(&mut Vec::new());
+        runner.input(&format!("s{n} exit 0"));
+        runner.input(&format!("s{n} ready"));
+
+        // The first round gives all children their new specification.
+        let mut changed = Vec::new();
+        runner.engine.take_changed(&mut changed);
+        assert!(n == 0 || changed.len() <= 4, "{} rows have changed", changed.len());
+    }
+    assert!(!runner.engine.is_applying());
+}
+
+#[test]
+fn the_stop_of_a_chain_looks_through_a_link_that_is_down() {
+    check(
+        &chain(4),
+        "boot => open t, start s0
+         s0 ready => start s1
+         s1 ready => start s2
+         s2 ready => start s3
+         s3 ready => ready t, reply ok
+         s2: stop => ask s2 5000
+         s2 exit 0 => reply ok
+         t: stop_tree => ask s3 5000
+         s3 exit 0 => ask s1 5000
+         s1 exit 0 => ask s0 5000",
+    );
+}
+
+#[test]
 fn the_rest_of_a_chain_does_not_wait_for_a_link_that_was_stopped() {
     check(
         &chain(5),
