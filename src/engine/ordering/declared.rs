@@ -297,8 +297,7 @@ impl Engine {
             let is_early =
                 self.await_turn_in_apply(child_index) || self.inherited_step(child_index).is_some();
             if is_early {
-                self.child[child_index].extensions().is_held_back = true;
-                self.mark_dirty(child_index);
+                self.mark_held_back(child_index);
             }
             return is_early;
         };
@@ -306,11 +305,17 @@ impl Engine {
         self.dissolve_queue(child_index);
         // A supervisor notices by itself when the state of one of its children changes.
         if self.is_inherited(child_index, wait) || self.is_available(wait.dependency) {
-            self.child[child_index].extensions().is_held_back = true;
+            self.mark_held_back(child_index);
             self.suspicions.held_back.entry(wait).or_default().insert(child_index);
-            self.mark_dirty(child_index);
         }
         true
+    }
+
+    /// Notes that a child waits for something whose change its supervisor would not notice.
+    pub(super) fn mark_held_back(&mut self, child_index: ChildIndex) {
+        self.child[child_index].extensions().is_held_back = true;
+        self.nodes[self.child[child_index].node].held_back.insert(child_index);
+        self.mark_dirty(child_index);
     }
 
     /// Has the starts examined again whose dependency has changed. An apply may change any
@@ -351,7 +356,11 @@ impl Engine {
         let mut children = if is_listed {
             self.unblocked_waiting_children(node_index, true)
         } else {
-            self.list_children(node_index)
+            let mut held_back =
+                Vec::from_iter(std::mem::take(&mut self.nodes[node_index].held_back));
+            held_back.retain(|&it| self.is_child_of(it, node_index));
+            held_back.sort_by_key(|&it| self.child[it].seq);
+            held_back
         };
         // A queued child gets its turn from the child in front of it.
         let is_queued = |it: ChildIndex| matches!(self.turn_of(it), Some(Turn::Behind(_)));

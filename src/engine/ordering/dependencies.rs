@@ -81,6 +81,9 @@ impl Engine {
                 if child.mark && self.may_stop(child_index) =>
             {
                 self.current_incident = child.incident;
+                if let Some(edges) = &mut self.child[child_index].edges {
+                    edges.are_dependents_gone = self.nodes[node_index].is_ending();
+                }
                 self.request_stop(child_index);
             }
             ChildStatus::Waiting if !self.may_start(child_index) => {
@@ -110,7 +113,7 @@ impl Engine {
             self.mark_dirty(other);
         }
         if self.nodes[node_index].marked > 0 {
-            affected.extend(self.nearest_live(child_index, Edges::stop_later));
+            affected.extend(self.nearest_live_dependencies(child_index));
         }
         self.nodes[node_index].barred.extend(affected);
         if !self.child[child_index].state.is_live()
@@ -124,25 +127,36 @@ impl Engine {
         }
     }
 
+    /// Returns whether no running dependent has to stop first. The search continues through
+    /// children that are down.
     fn may_stop(&self, child_index: ChildIndex) -> bool {
         let is_stopping = |&it: &ChildIndex| self.child[it].mark && self.child[it].state.is_live();
-        // A direct dependent usually decides it, without a search through those that are down.
-        !self.edges(child_index, |edges| &edges.dependents).iter().any(is_stopping)
-            && !self.nearest_live(child_index, Edges::stop_earlier).iter().any(is_stopping)
+        let mut seen = HashSet::new();
+        let mut open = vec![child_index];
+        while let Some(at) = open.pop() {
+            let Some(edges) = self.child[at].edges.as_deref() else { continue };
+            if edges.are_dependents_gone {
+                continue;
+            }
+
+            let earlier = edges.dependents.iter().chain(&edges.indirect_dependents);
+            if earlier.clone().any(is_stopping) {
+                return false;
+            }
+            open.extend(earlier.filter(|&&it| !self.child[it].state.is_live() && seen.insert(it)));
+        }
+        true
     }
 
-    /// Returns the nearest live children along the edges that `which` selects, in reverse list
-    /// order. The search continues through children that are down.
-    fn nearest_live(
-        &self,
-        child_index: ChildIndex,
-        which: fn(&Edges) -> Vec<ChildIndex>,
-    ) -> Vec<ChildIndex> {
+    /// Returns the nearest live children that stop after this one, in reverse list order. The
+    /// search continues through children that are down.
+    fn nearest_live_dependencies(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
         while let Some(other) = open.pop() {
-            for neighbour in self.child[other].edges.as_deref().map(which).unwrap_or_default() {
+            let Some(edges) = self.child[other].edges.as_deref() else { continue };
+            for &neighbour in edges.after.iter().chain(&edges.indirect_after) {
                 if seen.insert(neighbour) {
                     if self.child[neighbour].state.is_live() {
                         found.push(neighbour)

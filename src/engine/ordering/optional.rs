@@ -155,7 +155,7 @@ impl Engine {
             return false;
         }
 
-        self.child[child_index].extensions().is_held_back = true;
+        self.mark_held_back(child_index);
         self.note_delay_in_apply(child_index);
         self.set_turn(child_index, Turn::Unexamined);
         true
@@ -164,6 +164,8 @@ impl Engine {
     fn set_turn(&mut self, child_index: ChildIndex, turn: Turn) {
         self.child[child_index].extensions().turn = Some(turn);
         self.mark_dirty(child_index);
+        // The supervisor has passed over the child for as long as it was queued.
+        self.nodes[self.child[child_index].node].held_back.insert(child_index);
         match turn {
             Turn::Unexamined => {
                 self.optional_waits.unexamined.insert(child_index);

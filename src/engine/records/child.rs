@@ -141,6 +141,9 @@ pub(crate) struct Edges {
     pub indirect_after: BTreeSet<ChildIndex>,
     /// The reverse of `indirect_after`.
     pub indirect_dependents: BTreeSet<ChildIndex>,
+    /// The child's turn has come in the stop of its supervisor. Nothing starts there any more, so
+    /// all that stops before the child is down for good.
+    pub are_dependents_gone: bool,
 }
 
 impl Edges {

@@ -30,7 +30,7 @@ use crate::interface::spec::{Exhausted, Order};
 use crate::interface::time::Time;
 use crate::ordering::listed::{Op, Progress};
 use crate::{Effect, Engine, Reason, Reply};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,6 +198,9 @@ pub(crate) struct Node {
     pub has_changed_step: bool,
     /// The rolling restart in progress.
     pub roll: Option<Box<RollingRestart>>,
+    /// The children whose start is held back, apart from those that are queued behind another. Some
+    /// may have gone ahead.
+    pub held_back: BTreeSet<ChildIndex>,
 
     // Only in dependency order
     /// The children whose state has changed.
@@ -250,6 +253,7 @@ impl Node {
             marked: 0,
             swap: None,
             roll: None,
+            held_back: BTreeSet::new(),
         }
     }
 
