@@ -13,9 +13,33 @@
  *   }
  *   woodward_host_free(host);
  *
- * Services stop in order when the program exits, for any reason. The library installs no signal handlers and does not reap the
- * program's own child processes. The parent of the services is the executable woodward-keeper, which is installed with the
- * library. If it is missing, the library prints a warning and falls back to a second copy of this program.
+ * Services stop in order when the process that started the tree exits, for any reason, so daemonize before you create the host. The
+ * library installs no signal handlers and does not reap the program's own child processes.
+ *
+ * The parent of the services is the executable woodward-keeper, which is installed with the library. No code of the program runs in
+ * it. If the environment variable WOODWARD_KEEPER is set, the library uses that file, and the start fails if it cannot. Otherwise
+ * the library searches these places in order:
+ *
+ * 1. The directory of the shared library, first in its subdirectory `woodward`.
+ * 2. The directory of the program, in the same way.
+ * 3. For the static library, the path at which the keeper was installed with it.
+ * 4. The directories in PATH.
+ *
+ * The library skips a keeper of another version, whose protocol may differ. It also skips one that is not owned by root, the
+ * current user, or the owner of the program or the library. A setuid, setgid or file-capability program uses only places 1 and 3,
+ * because its caller controls the others.
+ *
+ * Without a usable keeper, the tree still starts, with a warning on standard error and a `keeper_fallback` event:
+ *
+ * - The keeper is then a second copy of the program. The constructors of its shared libraries run again, but main() does not. With
+ *   the shared library, services cannot have a sandbox, a console or a separate stderr.
+ * - If the program cannot be executed again either, for example because it is setuid and uses the shared library, the keeper is a
+ *   thread. Services then keep running if the program is killed, and woodward_host_outlive() is refused.
+ *
+ * The tree cannot have a [failover] table, a `container`, a `unit`, a `mount` or `ready.service`, because these need `woodward
+ * run`. Its relative paths refer to the working directory at its start, even after chdir(). That needs the system call unshare,
+ * which Docker's default seccomp profile forbids, so use absolute paths if the program changes its directory there. Tasks, probes
+ * and listeners share the program's current directory and umask.
  *
  * The library's own threads block asynchronous signals. Tasks, probes and listeners get the signal mask of the thread that called
  * woodward_host_start(), and services start with an empty mask. A program may block its stop signals before that call and receive
@@ -43,13 +67,15 @@ typedef struct woodward_task woodward_task;
 
 /* The function of a task. It is called in its own thread, with the default pthread attributes, each time the task starts. Calls
  * never overlap, even if the previous call ignored a stop request. Return 0 if the work is complete. Any other value counts as a
- * crash, and so does pthread_exit(). No callback may throw a C++ exception; woodward.hpp catches them.
+ * crash, and so do pthread_exit() and a cancellation. No callback may throw a C++ exception; woodward.hpp catches them. The
+ * instances of a template share their function, so they run one at a time.
  *
  * A call that has not returned two seconds after the task's `shutdown` timeout is abandoned. The next start waits five seconds
  * for it. From then on, starts fail until it has returned, and count toward the restart limit. */
 typedef int (*woodward_body)(woodward_task *task, void *data);
 
-/* A readiness or health probe. Return 0 on success. It is called in a library thread, and is not called again until it returns. */
+/* A readiness or health probe. Return 0 on success. It is called in a library thread, and is not called again until it returns.
+ * It fails in the same ways as a task. */
 typedef int (*woodward_probe)(void *data);
 
 /* One line of `woodward events`. The event and its strings are valid only during the call. Later releases may append fields. */
@@ -108,11 +134,12 @@ void woodward_host_history(woodward_host *host, const char *directory);
 /* Sets whether events and service output are printed to standard error, in addition to journald. The default is 0. */
 void woodward_host_console(woodward_host *host, int enabled);
 
-/* Sets the control socket for `woodward status --socket FILE`, the other commands and libwoodward-client. */
+/* Sets the control socket for `woodward status --socket FILE`, the other commands and libwoodward-client. `shutdown` and
+ * `upgrade` are refused, and so is `apply` for a tree with tasks, because only this program can supply their code. */
 void woodward_host_socket(woodward_host *host, const char *file);
 
 /* Keeps services running after this program exits. The next program that specifies the same directory takes them over.
- * woodward_host_free() still stops the services, so exit without calling it. */
+ * woodward_host_free() still stops the services, so exit without calling it. In C++, call std::quick_exit(). */
 void woodward_host_outlive(woodward_host *host, const char *directory);
 
 /* Starts the tree. On failure, returns -1, and `error` reports which child could not start and why. Nothing is then running, and
@@ -160,7 +187,8 @@ int woodward_host_start_child(woodward_host *host, const char *path, char *error
  *
  * Once the tree has stopped, it waits at most five seconds for a task, probe or listener. If one has not returned by then, it
  * writes `error` and returns WOODWARD_STILL_RUNNING. That function may still use its data, and woodward_host_free() would wait
- * for it, so exit without freeing either.
+ * for it, so exit without freeing either. Use _Exit() if a destructor or a vendor's exit handler would wait for the hung call.
+ * A probe or listener that is only slow causes the same result, so let woodward_host_free() wait for such a function.
  *
  * It does not free the host, and can be called repeatedly. No registered function is called after it has returned. To stop the
  * tree from such a function, call woodward_host_stop() instead. */

@@ -54,6 +54,18 @@ impl Child<Routine> {
     /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status`
     /// shows the actor with the kind `task`.
     ///
+    /// `post_stop` does not run after an error, a panic or a timeout, so park hardware with the
+    /// [stop command](Child::stop_command) of its driver. A failed `post_stop` or a kill after the
+    /// timeout appears in [`failed_stops`](super::Control::failed_stops), but does not fail `stop`,
+    /// `stop_child` or `restart`. The reason that an actor passes to its own `stop` is not
+    /// recorded.
+    ///
+    /// An actor that finishes its mailbox refuses new messages, and its shutdown timeout must cover
+    /// both the mailbox and `post_stop`. ractor kills linked actors without their `post_stop`. If
+    /// they need it, stop them in the actor's own `post_stop`.
+    ///
+    /// Your program may turn on ractor's features `cluster` and `async-trait`.
+    ///
     /// # Examples
     /// ```
     /// use std::time::Duration;

@@ -27,6 +27,8 @@ type Runs<M> = BTreeMap<Box<str>, Option<ActorRef<M>>>;
 ///
 /// The examples of the methods use the actor that is shown at [`Task::actor`](super::Task::actor).
 /// Methods with a timeout need a tokio runtime whose timers are enabled.
+///
+/// When the tree has ended, a call waits for its timeout, because another tree may use the handle.
 pub struct ActorHandle<M> {
     runs: watch::Sender<Runs<M>>,
     /// The name in ractor's registry.

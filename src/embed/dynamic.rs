@@ -213,6 +213,25 @@ impl Control {
     /// stops, and in a `one_for_all` restart. As in OTP, it is the last child in the status and
     /// in a `rest_for_one` restart.
     ///
+    /// This is OTP's `start_child`, and follows its rules:
+    ///
+    /// * The default restart type is permanent, so make work that runs once
+    ///   [temporary](super::Restart::Temporary). A completed transient child stays in the tree
+    ///   until you remove it.
+    /// * A child that reuses an ID inherits nothing from the old one.
+    /// * When a `one_for_one` supervisor stops, its temporary and transient added children stop
+    ///   together, like the instances of a template. A child that another one names in `after`
+    ///   stops later. Permanent children stop one at a time in reverse order, unless the supervisor
+    ///   has [dependency order](super::Child::order).
+    ///
+    /// Unlike in OTP, a stopped or parked child stays down when its siblings or its supervisor
+    /// restart, and starting a running child succeeds.
+    ///
+    /// With a [socket](super::Builder::socket), `woodward why`, `events` and `logs` still know the
+    /// last 100 removed children, so memory stays flat however many have run. For older failures,
+    /// keep a [history](super::Builder::history) and read it with `woodward incidents`. A job's
+    /// exit has the field `removed`, and its failure causes no downtime.
+    ///
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is
     /// invalid, if a sibling in its [`after`](super::Child::after) stays down, or if its start

@@ -18,6 +18,8 @@ type JobOutcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 /// Its function is called only once, so it can take ownership of what it uses. Its outcome goes to
 /// its caller, so a job that fails or is killed during a stop does not make
 /// [`Running::finish`](super::Running::finish) fail.
+///
+/// Its shutdown timeout is 5 s unless you set another one with [`Job::with`].
 pub struct Job<T> {
     task: Task,
     /// The value of the function, or the text of its error.

@@ -111,13 +111,45 @@
 //! subscriber is the one that is in effect where [`Builder::start`] is called, or else the global
 //! one.
 //!
+//! When a process fails, the last five lines of its output are in the event of its exit and in the
+//! error that it causes. That includes a process that fails its health check or is killed after its
+//! timeout. Output that the tree discards is left out.
+//!
+//! Tasks and actors run in a span with the target `woodward::task` and the fields `path` and
+//! `generation`. If your filter includes that target, your own log lines name their child. woodward
+//! sends its events to journald itself, so give a subscriber that writes there the filter
+//! `woodward::events=off`.
+//!
 //! # When the program exits
 //!
-//! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent
-//! is the *keeper*, a second copy of your executable that is diverted before `main` runs. When your
-//! program is gone, the services stop in the tree's order, each with its own stop command, signal,
-//! timeout and hooks. The next run of the program waits for that. Use [`Builder::outlive`] to keep
-//! the services running instead, so that the next run can take them over.
+//! Services stop when your program exits for any reason, including a panic or SIGKILL. Use
+//! [`Builder::outlive`] to keep them running instead, so that the next run can take them over.
+//!
+//! Their parent is the *keeper*, a second copy of your executable that is diverted before `main`
+//! runs. When your program is gone, the keeper stops the services in the tree's order, so a roof
+//! closes only after the mount that is listed behind it has parked. Services that need no order
+//! among themselves stop together. For each service:
+//!
+//! 1. It runs the stop command, and sends the stop signal. `stop.input` is not typed, because the
+//!    keeper only runs commands and sends signals.
+//! 2. It kills the service and its stop command after the service's own shutdown timeout, or after
+//!    ten minutes if that is unlimited. The timeout of a supervisor does not apply.
+//! 3. It runs the `after_stop` hooks with the same timeout. Their output is discarded, and failures
+//!    go to the program's standard error.
+//!
+//! The next run of the program waits in [`Builder::start`] until this is over, and fails if the
+//! services outlast their timeouts. It finds the previous run through [`Builder::directory`].
+//! Without that, it searches the temporary directory for a dead program with the same file name and
+//! tree ID, or the same socket or history. If the keeper was killed with the program, the services
+//! run until the next run kills them with SIGKILL, which needs cgroups.
+//!
+//! The keeper runs the constructors of your shared libraries again. If one of them opens hardware,
+//! set `WOODWARD_KEEPER` to the executable `woodward-keeper`, which comes with the C library. A
+//! Rust plug-in searches for that executable as `woodward.h` describes.
+//!
+//! If your executable cannot be executed again, for example without `/proc`, the keeper falls back
+//! to a thread. Services then keep running if the program is killed. Without cgroups, that thread
+//! cannot find an orphan that has left its service's process group.
 //!
 //! # Effects on your program
 //!
@@ -323,6 +355,10 @@ impl Builder {
     ///
     /// * Supply each child that has `kind = "task"` with [`Builder::task`].
     /// * Supply each probe of the form `exec = "@NAME"` with [`Builder::check`].
+    ///
+    /// `woodward check FILE`, `plan` and `simulate` accept a file with tasks, but `run`,
+    /// `check --init` and a plain `check` do not. An embedded tree cannot have a `[failover]` table,
+    /// a `container`, a `unit`, a `mount` or `ready.service`, because these need `woodward run`.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid. The error lists every problem with its
@@ -587,6 +623,11 @@ impl Builder {
     /// [`Builder::start`] fails within a second or so. If that tree is stopping, it waits
     /// instead.
     ///
+    /// Set it if a cleaner other than systemd-tmpfiles empties the temporary directory. If the run
+    /// state is deleted, the services lose their stop settings for [the death of the
+    /// program](self#when-the-program-exits). As root, woodward also creates an sd_notify socket in
+    /// `/run/woodward`, or in the setting `runtime_directory`.
+    ///
     /// # Examples
     /// ```
     /// use woodward::embed::Builder;
@@ -642,6 +683,9 @@ impl Builder {
     /// Stores the event history in this directory, so that it survives the program. By default, no
     /// history is kept.
     ///
+    /// After the program has exited, `woodward why --state DIR` and `incidents --state DIR` read
+    /// it.
+    ///
     /// # Examples
     /// ```
     /// use woodward::embed::Builder;
@@ -663,6 +707,10 @@ impl Builder {
 
     /// Opens a control socket at this path, so that commands such as
     /// `woodward status --socket FILE` work on the tree. By default, there is no socket.
+    ///
+    /// `shutdown` and `upgrade` are refused, so stop or restart your program instead. `signal` is
+    /// refused for a task. `apply` is refused for a tree that is built in code or has tasks,
+    /// because only your program can supply their code. `logs` shows only the output of services.
     ///
     /// # Examples
     /// ```
@@ -723,6 +771,10 @@ impl Builder {
     /// While the tree runs, a second copy of the program fails to start it, with
     /// [`StartError::SecondCopy`]. A copy has the same file name, user and temporary directory. To
     /// run two on purpose, give each tree its own ID or [directory](Builder::directory).
+    ///
+    /// If the other copy's tree is stopping, the start waits for it instead. A copy in a shell does
+    /// not see one in a unit with `PrivateTmp=yes`. In that case, or without this method, give all
+    /// copies the same directory or [socket](Builder::socket).
     ///
     /// The handlers stay installed. So that a blocked thread or a retry loop cannot make the program
     /// unstoppable, the program exits if it has no tree and is still running five seconds after one

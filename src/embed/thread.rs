@@ -20,6 +20,8 @@ impl Child<Routine> {
     /// fail, which counts toward the restart limit. An abandoned thread does not keep the
     /// program from exiting.
     ///
+    /// Only the program's exit ends an abandoned thread, so exit instead of starting a new tree.
+    ///
     /// # Examples
     /// ```
     /// use std::time::Duration;

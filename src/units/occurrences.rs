@@ -29,31 +29,31 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
         deviation: Deviation::NoBusy,
         weight: None,
-        means: "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`",
+        means: Deviation::NoBusy.effect(),
         paths: |plan| with_worker(plan, |worker| worker.busy.is_some()),
     },
     PlanDeviation {
         deviation: Deviation::DependentsCount,
         weight: None,
-        means: "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit",
+        means: Deviation::DependentsCount.effect(),
         paths: counted_dependents,
     },
     PlanDeviation {
         deviation: Deviation::TransientStaysDown,
         weight: None,
-        means: "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start",
+        means: Deviation::TransientStaysDown.effect(),
         paths: transient_supervisors,
     },
     PlanDeviation {
         deviation: Deviation::RestartStopsFirst,
         weight: None,
-        means: "while a dependency is down, systemctl restart stops the service before it fails; woodward would refuse",
+        means: Deviation::RestartStopsFirst.effect(),
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     PlanDeviation {
         deviation: Deviation::SetupFailureSucceeds,
         weight: None,
-        means: "under `one_for_all`, systemctl start exits with 0 if a service's user or directory is missing; check with woodward is-up",
+        means: Deviation::SetupFailureSucceeds.effect(),
         paths: |plan| {
             supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll)
         },
@@ -87,25 +87,25 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
         deviation: Deviation::FewerAlerts,
         weight: None,
-        means: "alerts report only parked services, failed jobs or mounts, and supervisors that stay down after giving up",
+        means: Deviation::FewerAlerts.effect(),
         paths: |plan| vec![plan.tree.id.to_string()],
     },
     PlanDeviation {
         deviation: Deviation::StartDoesNotWait,
         weight: None,
-        means: "systemctl start returns as soon as the unit itself is ready; to wait for more, use woodward is-up --wait",
+        means: Deviation::StartDoesNotWait.effect(),
         paths: |plan| vec![plan.tree.id.to_string()],
     },
     PlanDeviation {
         deviation: Deviation::LeftoversKilled,
         weight: None,
-        means: "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`",
+        means: Deviation::LeftoversKilled.effect(),
         paths: |plan| with_worker(plan, WorkerPlan::signals_leftovers),
     },
     PlanDeviation {
         deviation: Deviation::HookRules,
         weight: None,
-        means: "hooks follow systemd's rules for exit statuses and for when `after_stop` runs",
+        means: Deviation::HookRules.effect(),
         paths: |plan| {
             with_worker(plan, |it| {
                 [&it.before_start, &it.after_ready, &it.after_stop].iter().any(|it| !it.is_empty())
@@ -115,7 +115,7 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
         deviation: Deviation::OneShotRules,
         weight: None,
-        means: "a one-shot without `restart` or `limit` is parked after any failure, even if its command has not run; a one-shot waits for an earlier service that has failed to start, also in a manual start",
+        means: Deviation::OneShotRules.effect(),
         paths: |plan| {
             with_child(
                 plan,
@@ -126,19 +126,19 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
         deviation: Deviation::SocketsWhileDown,
         weight: None,
-        means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",
+        means: Deviation::SocketsWhileDown.effect(),
         paths: |plan| with_worker(plan, |worker| !worker.listen.is_empty()),
     },
     PlanDeviation {
         deviation: Deviation::LateBlame,
         weight: None,
-        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; a running dependency that fails its health check holds back no start",
+        means: Deviation::LateBlame.effect(),
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     PlanDeviation {
         deviation: Deviation::WeakerAfter,
         weight: None,
-        means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait",
+        means: Deviation::WeakerAfter.effect(),
         paths: |plan| {
             with_child(plan, |child| match &child.kind {
                 Kind::Supervisor(below) => below.contains_failures && !child.after.is_empty(),
@@ -149,19 +149,19 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
     PlanDeviation {
         deviation: Deviation::OptionalUnordered,
         weight: None,
-        means: optional::EFFECT,
+        means: Deviation::OptionalUnordered.effect(),
         paths: optional::supervisors_with_deviation,
     },
     PlanDeviation {
         deviation: Deviation::FollowerRules,
         weight: None,
-        means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
+        means: Deviation::FollowerRules.effect(),
         paths: |plan| with_child(plan, |child| !child.restart_with().is_empty()),
     },
     PlanDeviation {
         deviation: Deviation::ApplyRestartsTemporary,
         weight: None,
-        means: "units apply restarts a running `temporary` service that has changed",
+        means: Deviation::ApplyRestartsTemporary.effect(),
         paths: |plan| with_child(plan, |child| child.restart == Restart::Temporary),
     },
 ];

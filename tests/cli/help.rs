@@ -21,7 +21,7 @@ fn the_reference_pages_match_the_program() {
     let bed = Bed::new();
     let generated = bed.path().join("reference");
     check(&bed, &["manual", "--markdown", &generated.to_string_lossy()], 0, &[]);
-    for name in ["commands.md", "settings.md"] {
+    for name in ["commands.md", "keys.md", "metrics.md", "settings.md", "unit-deviations.md"] {
         let page = repository("docs/reference").join(name);
         let text = fs::read_to_string(generated.join(name)).expect("the page was generated");
         if std::env::var_os("WOODWARD_UPDATE").is_some() {
@@ -78,6 +78,21 @@ fn help_explains_keys_and_settings() {
     );
     check(&bed, &["help", "failover.timing.hold"], 0, &["Where:   the top level\n"]);
     check(&bed, &["help", "history_keep"], 0, &["woodward.toml"]);
+}
+
+#[test]
+fn help_has_the_rules_of_a_key_a_deviation_and_a_command() {
+    let bed = Bed::new();
+    let files = ["Manual:  docs/guides/deploying.md\n", "\n  * `.git`, ", "\n    files = ["];
+    check(&bed, &["help", "files"], 0, &files);
+    check(&bed, &["help", "container"], 0, &["container.keep\n"]);
+    check(&bed, &["help", "container.keep"], 0, &["`docker rm NAME`"]);
+    check(&bed, &["help", "log-file"], 0, &["Native:  lines in log files", "Plain:   create"]);
+    check(&bed, &["help", "no-escalation"], 0, &["Plain:   no failure escalates"]);
+
+    let guarantee = "Exit code 0 guarantees:\n  The failover group is down";
+    check(&bed, &["help", "cluster", "stop"], 0, &[guarantee, "\nExamples:\n"]);
+    assert!(!check(&bed, &["cluster", "stop", "-h"], 0, &[]).contains(guarantee));
 }
 
 #[test]

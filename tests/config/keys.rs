@@ -2,14 +2,11 @@
 //! new key cannot be left half done. [`super::apply_keys`] checks the column for an apply, and a
 //! unit test in `src/units/service` checks the unit lines.
 
-use std::fs;
-use std::path::Path;
-
 use woodward::internal::tree::{self, Options, Plan, Probe};
 
 use super::key_table::samples::{self, Change};
-use super::key_table::{self, Apply, Container, Role, Unit};
-use crate::support::bed::{Bed, repository};
+use super::key_table::{self, Container, Role, Unit};
+use crate::support::bed::Bed;
 
 /// Reads a tree as if it were in the directory of `bed`. The error has all messages.
 fn load(bed: &Bed, text: &str) -> Result<Plan, String> {
@@ -164,32 +161,4 @@ fn every_probe_has_the_role_that_it_plays() {
             _ => Ok(()),
         }
     });
-}
-
-#[test]
-fn the_reference_lists_what_an_apply_does_with_each_key() {
-    let file: &Path = &repository("docs/reference/tree-files.md");
-    let page = fs::read_to_string(file).expect("the reference");
-    let mut current = page.clone();
-    for (apply, effect) in [
-        (Apply::Restart, " | The service restarts, "),
-        (Apply::NextStart, " | At the next start. "),
-        (Apply::Now, " | At once, without a restart. "),
-        (Apply::Limit, " | At once where a cgroup "),
-        (Apply::Children, " | Children are added or removed"),
-    ] {
-        let keys = key_table::column(|meaning| meaning.apply).filter(|(_, own)| *own == apply);
-        let names: Vec<String> = keys.map(|(key, _)| format!("`{key}`")).collect();
-        let end =
-            current.find(effect).unwrap_or_else(|| panic!("the reference has no row with{effect}"));
-        let start = current[..end].rfind("\n| ").expect("the start of the row");
-        current.replace_range(start..end, &format!("\n| {}", names.join(", ")));
-    }
-    if std::env::var_os("WOODWARD_UPDATE").is_some() {
-        return fs::write(file, current).expect("the reference can be written");
-    }
-    assert!(
-        page == current,
-        "the table in \"Applying changes\" is out of date; run this test with WOODWARD_UPDATE=1"
-    );
 }

@@ -1,7 +1,12 @@
 //! Finds the problems that belong to one incident, which gets one alert and one recovery.
 //!
 //! The rules for rows already make one problem of a root cause and what it keeps down. These are
-//! the problems that stay separate in the list, because programs look for their kinds.
+//! the problems that stay separate in the list, because programs look for their kinds:
+//!
+//! * everything that cannot be written, and the services whose last lines report a full disk;
+//! * a service, and the supervisor or failover group that it brings down;
+//! * an outage of etcd, and its consequences;
+//! * a lost run, and its job.
 
 use std::ops::Bound;
 

@@ -10,7 +10,8 @@ use super::selection::Selection;
 /// Restarting a supervisor also retries the parked services below it.
 ///
 /// A restart loads new programs and scripts, but keeps the configuration. To
-/// load an edited tree file or environment file, use `woodward apply`.
+/// load an edited tree file or environment file, use `woodward apply`. For the
+/// files that a one-shot may write, see `woodward help environment_file`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -5,7 +5,10 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
 use super::selection::Selection;
 
-/// Stop services; they stay down until `start`
+/// Stop services without restarting them
+///
+/// The services stay down until `start`, or until woodward is shut down and run
+/// again. Use --save to keep them down then too.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

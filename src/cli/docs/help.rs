@@ -4,7 +4,8 @@
 
 use clap::Command;
 
-use crate::ui::style::WIDTH;
+use super::guarantees;
+use crate::ui::style::{WIDTH, wrap_indented};
 use crate::util::report::Code;
 
 /// The headings of `woodward --help`, each with its commands. The first group is all that one host
@@ -254,7 +255,7 @@ pub(in crate::cli) fn groups(
 /// Returns the one-line description of a command.
 pub(in crate::cli) fn summary(command: &Command) -> String {
     match command.get_name() {
-        "help" => "Explain a command, a key of a tree file or a setting".to_owned(),
+        "help" => "Explain a command, a key, a setting or a deviation".to_owned(),
         _ => command.get_about().map(ToString::to_string).unwrap_or_default(),
     }
 }
@@ -295,7 +296,19 @@ fn two_column_row(name: &str, width: usize, text: &str) -> String {
     rows + &line + "\n"
 }
 
+/// Ends the help of each command with its guarantee, which `-h` leaves out, and with its examples.
 fn with_examples(mut command: Command, path: &str) -> Command {
+    if let Some(guarantee) = guarantees::of(path) {
+        let note = command.get_after_long_help().or(command.get_after_help());
+        let before = note.map(|text| format!("{text}\n\n")).unwrap_or_default();
+        let text = wrap_indented(&format!("  {guarantee}"), 2);
+        command = command.after_long_help(format!(
+            "{before}{}:\n{}",
+            guarantees::HEADING,
+            text.trim_end()
+        ));
+    }
+
     let examples: Vec<String> = examples(path)
         .iter()
         .map(|example| format!("  # {}\n  {}", example.purpose, example.line))

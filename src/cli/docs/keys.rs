@@ -1,10 +1,10 @@
 //! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the
-//! parsers use, or a term of the glossary.
+//! parsers use, a deviation of generated units, or a term of the glossary.
 
-use super::hints;
+use super::{deviations, hints};
 use crate::control::resolve;
 use crate::settings::keys::KEYS as SETTINGS;
-use crate::tree::keys::{self, Apply, Key, Keys, Kind};
+use crate::tree::keys::{self, Apply, Help, Key, Keys, Kind};
 use crate::tree::{describe_foreign_key, suggest_key, why_unnecessary};
 use crate::ui::style::{WIDTH, wrap, wrap_indented};
 use crate::util::report::Failure;
@@ -19,16 +19,47 @@ const SECTIONS: [(&str, Keys); 4] = [
 ];
 
 /// One meaning of a key of a tree file.
-struct Entry {
+pub(super) struct Entry {
     /// The key's name after those of its tables, such as `ready.within`.
-    name: String,
-    key: &'static Key,
+    pub(super) name: String,
+    pub(super) key: &'static Key,
     /// The sections in which the key has this meaning.
     sections: Vec<&'static str>,
 }
 
+impl Entry {
+    /// Returns whether the key is inside a table.
+    pub(super) fn is_inner(&self) -> bool {
+        self.name != self.key.name
+    }
+
+    /// Returns whether a change of the key takes effect at another time than one of its table.
+    pub(super) fn applies_unlike_its_table(&self) -> bool {
+        keys::column(|meaning| meaning.apply).any(|(key, _)| key.to_string() == self.name)
+    }
+
+    /// Returns the key's place, value, default and effect on an apply, each with its label. Those
+    /// that the key lacks are left out.
+    pub(super) fn facts(&self) -> Vec<(&'static str, String)> {
+        let is_of_service = self.sections.contains(&SECTIONS[0].0);
+        let apply = match keys::find_of_service(&self.name) {
+            Some(found) if is_of_service => describe_apply(found.meaning.apply),
+            _ => "",
+        };
+
+        let mut facts = vec![
+            ("Where", self.sections.join(", ")),
+            ("Value", describe_value(self.key.kind)),
+            ("Default", self.key.default.to_owned()),
+            ("Apply", apply.to_owned()),
+        ];
+        facts.retain(|(_, text)| !text.is_empty());
+        facts
+    }
+}
+
 /// Returns every key of a tree file. Each table is followed by the keys inside it.
-fn entries() -> Vec<Entry> {
+pub(super) fn entries() -> Vec<Entry> {
     fn collect(keys: Keys, prefix: &str, section: &'static str, into: &mut Vec<Entry>) {
         for key in keys.iter().copied().flatten() {
             let name = format!("{prefix}{}", key.name);
@@ -68,6 +99,8 @@ pub(in crate::cli) fn explain(name: &str) -> Option<String> {
     if pages.is_empty() {
         pages.extend(entries.iter().filter(|entry| entry.name.ends_with(&suffix)).map(page));
     }
+
+    pages.extend(deviation_page(name));
 
     (!pages.is_empty()).then(|| pages.join("\n"))
 }
@@ -134,18 +167,15 @@ pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
 }
 
 fn page(entry: &Entry) -> String {
-    let Entry { name, key, sections } = entry;
-    let is_of_service = sections.contains(&SECTIONS[0].0);
-    let apply = match keys::find_of_service(name) {
-        Some(found) if is_of_service => describe_apply(found.meaning.apply),
-        _ => "",
-    };
-
+    let Entry { name, key, .. } = entry;
     let mut page = heading(name, key.about);
-    page += &row("Where", &sections.join(", "));
-    page += &row("Value", &describe_value(key.kind));
-    page += &row("Default", key.default);
-    page += &row("Apply", apply);
+    for (label, text) in entry.facts() {
+        page += &row(label, &text);
+    }
+    if let Some(guide) = key.help.guide {
+        page += &row("Manual", &format!("docs/{guide}"));
+    }
+    page += &details(key.help);
 
     let list = |keys: Keys| {
         let mut names: Vec<&str> = Vec::new();
@@ -164,6 +194,23 @@ fn page(entry: &Entry) -> String {
     }
 }
 
+/// Formats the paragraphs, the lists and the example of a key.
+fn details(help: Help) -> String {
+    let mut text = String::new();
+    for paragraph in help.details {
+        let indent = if paragraph.starts_with("* ") { 4 } else { 2 };
+        text += &format!("\n{}", wrap_indented(&format!("  {paragraph}"), indent));
+    }
+    if !help.example.is_empty() {
+        text.push('\n');
+    }
+    for line in help.example {
+        text += format!("    {line}").trim_end();
+        text.push('\n');
+    }
+    text
+}
+
 /// Describes each key inside the table `name` briefly.
 fn inner_keys(name: &str, keys: Keys) -> String {
     let describe = |key: &Key| {
@@ -172,10 +219,15 @@ fn inner_keys(name: &str, keys: Keys) -> String {
         } else {
             format!(" Default: {}.", key.default)
         };
+        let more = if key.help.details.is_empty() {
+            String::new()
+        } else {
+            format!(" See: woodward help {name}.{}", key.name)
+        };
         format!(
             "\n  {name}.{}\n{}",
             key.name,
-            wrap_indented(&format!("      {}{default}", key.about), 6)
+            wrap_indented(&format!("      {}{default}{more}", key.about), 6)
         )
     };
     keys.iter().copied().flatten().map(describe).collect()
@@ -189,6 +241,19 @@ fn setting_page(name: &str) -> Option<String> {
         row("Default", setting.default),
     ];
     Some(heading(name, setting.about) + &rows.concat())
+}
+
+fn deviation_page(name: &str) -> Option<String> {
+    let effects = deviations::effects(name);
+    if effects.is_empty() {
+        return None;
+    }
+
+    let mut page = heading(name, "A deviation of generated systemd units from their tree.");
+    for (units, effect) in effects {
+        page += &row(units, &effect);
+    }
+    Some(page)
 }
 
 fn heading(name: &str, about: &str) -> String {
@@ -232,7 +297,7 @@ fn describe_value(kind: Kind) -> String {
         Kind::Boolean => "true or false",
         Kind::OnlyTrue => "true",
         Kind::Duration => r#"a duration, such as "10s""#,
-        Kind::Seconds => r#"a duration in whole seconds, such as "10m""#,
+        Kind::Seconds => r#"a duration such as "10m", without fractions of a second"#,
         Kind::DurationOrInfinity => r#"a duration such as "10s", or "infinity""#,
         Kind::Shutdown => r#"a duration such as "10s", "infinity" or "brutal_kill""#,
         Kind::Size => r#"a size, such as "10M""#,
@@ -279,6 +344,14 @@ mod tests {
             let page = explain(&name).unwrap_or_default();
             assert!(squeezed(&page).contains(&squeezed(about)), "{name}: {page}");
             assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
+        }
+    }
+
+    #[test]
+    fn the_examples_of_keys_are_toml() {
+        for Entry { name, key, .. } in entries() {
+            let parsed = key.help.example.join("\n").parse::<toml::Table>();
+            assert!(parsed.is_ok(), "{name}: {parsed:?}");
         }
     }
 }

@@ -7,9 +7,8 @@ use std::process::ExitCode;
 
 use clap_mangen::Man;
 
-use super::{help, reference};
+use super::{deviations, guarantees, help, key_reference, keys, reference};
 use crate::settings::keys::KEYS;
-use crate::tree::schema;
 use crate::util::report::{self, Code, Failure};
 
 /// Write the manual pages into a directory
@@ -17,7 +16,7 @@ use crate::util::report::{self, Code, Failure};
 pub struct Args {
     /// The directory to write to
     directory: PathBuf,
-    /// Write the Markdown reference of commands and settings instead
+    /// Write the generated pages of the Markdown reference instead
     #[arg(long)]
     markdown: bool,
 }
@@ -35,7 +34,10 @@ pub fn run(args: &Args) -> ExitCode {
 fn write_markdown(directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
     fs::write(directory.join("commands.md"), reference::commands(&crate::cli::definition()))?;
-    fs::write(directory.join("settings.md"), reference::settings())
+    fs::write(directory.join("keys.md"), key_reference::page())?;
+    fs::write(directory.join("metrics.md"), reference::metrics())?;
+    fs::write(directory.join("settings.md"), reference::settings())?;
+    fs::write(directory.join("unit-deviations.md"), deviations::page())
 }
 
 fn write(directory: &Path) -> std::io::Result<()> {
@@ -104,6 +106,9 @@ fn closing_sections(path: &str) -> String {
     text.extend(
         help::EXIT_STATUS.iter().map(|(code, about)| item(&code.number().to_string(), about)),
     );
+    if let Some(guarantee) = guarantees::of(path) {
+        text += &format!(".PP\n{}: {}\n", guarantees::HEADING, escape_troff(guarantee));
+    }
     if path.is_empty() || path == "run" {
         text += ".PP\n";
         text += &escape_troff(
@@ -174,19 +179,18 @@ fn tree_file_page() -> String {
          woodward plan FILE shows how it would run.",
     );
     page.push('\n');
-    // The schema is generated from the key tables of the tree file parser.
-    let schema = schema::as_json();
-    let places = [
-        ("KEYS OF THE TREE", schema.get("properties")),
-        ("KEYS OF A SUPERVISOR", schema.pointer("/definitions/supervisor/properties")),
-        ("KEYS OF A SERVICE", schema.pointer("/definitions/worker/properties")),
-    ];
-    for (title, keys) in places {
-        page += &format!(".SH {title}\n");
-        for (name, key) in keys.and_then(serde_json::Value::as_object).into_iter().flatten() {
-            let about =
-                key.get("description").and_then(serde_json::Value::as_str).unwrap_or_default();
-            page += &format!(".TP\n.B {}\n{}\n", escape_troff(name), escape_troff(about));
+    page += ".SH KEYS\n";
+    for entry in keys::entries() {
+        page += &item(&entry.name, entry.key.about);
+        for (label, fact) in entry.facts() {
+            page += &format!(".br\n{label}: {}\n", escape_troff(&fact));
+        }
+        for paragraph in entry.key.help.details {
+            page += &format!(".IP\n{}\n", escape_troff(paragraph));
+        }
+        if !entry.key.help.example.is_empty() {
+            let example = escape_troff(&entry.key.help.example.join("\n"));
+            page += &format!(".IP\n.nf\n{example}\n.fi\n");
         }
     }
     page + ".SH SEE ALSO\n.BR woodward (1),\n.BR woodward.toml (5)\n"

@@ -1,11 +1,12 @@
-//! The Markdown reference of commands and settings, generated from the help texts and the table of
-//! settings.
+//! The Markdown reference of commands, settings and metrics, generated from the help texts and the
+//! tables of settings and metrics.
 
 use clap::{Arg, Command};
 
-use super::help;
+use super::{guarantees, help};
 use crate::settings::keys::KEYS;
 use crate::util::sort::StableSort;
+use crate::web::metrics::families;
 
 /// How the settings are found and combined. The manual page has the same text.
 pub(in crate::cli) const ABOUT_SETTINGS: &str = "\
@@ -20,7 +21,7 @@ Besides these keys, a file may end with a `[hosts]` table. Each of its keys name
 `antennas = [\"dv01\", \"dv02\"]`.
 ";
 
-const GENERATED: &str = "<!-- Generated from the program. To update: WOODWARD_UPDATE=1 cargo test --test main cli::help:: -->";
+pub(super) const GENERATED: &str = "<!-- Generated from the program. To update: WOODWARD_UPDATE=1 cargo test --test main cli::help:: -->";
 
 /// Returns `docs/reference/commands.md`.
 pub(in crate::cli) fn commands(program: &Command) -> String {
@@ -161,6 +162,9 @@ fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
     if let Some(note) = command.get_after_long_help().or(command.get_after_help()) {
         text += &format!("\n{}\n", escape(&note.to_string()));
     }
+    if let Some(guarantee) = guarantees::of(path) {
+        text += &format!("\n**{}:** {}\n", guarantees::HEADING, escape(guarantee));
+    }
     if !command.has_subcommands() {
         // The purpose of each example is left out, because it repeats the description of the
         // command or an option.
@@ -220,7 +224,7 @@ pub(in crate::cli) fn settings() -> String {
     let mut page = format!(
         "# Settings\n\n{GENERATED}\n\n{ABOUT_SETTINGS}\n\
          [`examples/woodward.toml`](../../examples/woodward.toml) is a settings file with every key commented out. The keys of a\n\
-         tree are described in [Tree files](tree-files.md).\n\n\
+         tree are described in [Keys](keys.md).\n\n\
          | Key | Default | Description | Allowed values |\n|---|---|---|---|\n"
     );
     for key in KEYS {
@@ -236,12 +240,34 @@ pub(in crate::cli) fn settings() -> String {
     page
 }
 
-fn cell(text: &str) -> String {
+/// Returns `docs/reference/metrics.md`.
+pub(in crate::cli) fn metrics() -> String {
+    let mut page = format!(
+        "# Metrics\n\n{GENERATED}\n\n\
+         [`woodward metrics`](commands.md#woodward-metrics) prints these metrics, and the [web console](../guides/web.md) serves them at `/metrics`.\n\
+         See also the [alerting rules](alerts.md#prometheus).\n\n\
+         | Metric | Type | Labels | Description |\n|---|---|---|---|\n"
+    );
+    for family in families::ALL {
+        let labels: Vec<String> = family.labels.iter().map(|label| format!("`{label}`")).collect();
+        page += &format!(
+            "| `{}{}` | {} | {} | {} |\n",
+            family.name,
+            family.kind.suffix(),
+            family.kind.name(),
+            labels.join(", "),
+            cell(family.about)
+        );
+    }
+    page
+}
+
+pub(super) fn cell(text: &str) -> String {
     escape(text).replace('|', "\\|").replace("\n\n", "<br>").replace('\n', " ")
 }
 
 /// Escapes the characters that Markdown would interpret, except inside code spans.
-fn escape(text: &str) -> String {
+pub(super) fn escape(text: &str) -> String {
     let escape = |(index, part): (usize, &str)| match index % 2 {
         0 => part.replace('*', "\\*").replace('<', "\\<"),
         _ => part.to_owned(),

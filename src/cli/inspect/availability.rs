@@ -15,6 +15,30 @@ use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
 
 /// Show uptime, outages and their causes
+///
+/// The columns are the uptime as a percentage (up), the number of outages
+/// (times), the mean time to repair or MTTR (repair), and the mean time between
+/// failures (between).
+///
+/// Only downtime that a fault has caused counts. Manual stops, holds, applies,
+/// orderly shutdowns and host downtime are listed as planned, and periods without
+/// a daemon as unknown. The root cause decides, so a service that waits for a
+/// database which you have stopped is down as planned, until that database fails
+/// to start. A start that hangs is unplanned once it is a problem, and so is an
+/// outage that continues after a boot. Replacing the daemon is not an outage.
+///
+/// A running service is down while it does no work or cannot be resumed. A
+/// scheduled job is down from a failed, missed or skipped run to its next
+/// success, and does not count for its supervisors. A supervisor is down while
+/// any of its services is down because of a fault, and is down as planned only
+/// while none of them runs.
+///
+/// The figures come from the history, to which each run of a job adds about 0.8
+/// KiB. To keep a year of frequent jobs, raise the setting history_max_size or
+/// history_keep. A daemon reads all of it for its first report, and again when
+/// the oldest file has been deleted or the clock has been set. If that takes more
+/// than 10 s, the command exits with 75 while the daemon keeps reading, so run it
+/// again. Without a daemon, each report loads the whole history into memory.
 #[derive(clap::Args)]
 pub struct Args {
     /// A service or supervisor [default: all trees]

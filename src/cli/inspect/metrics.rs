@@ -14,6 +14,12 @@ use crate::web::metrics::{self, Format, Told};
 /// Print the metrics of all trees for Prometheus
 ///
 /// `woodward web` serves the same metrics at /metrics.
+///
+/// Counters restart from zero with the daemon, and every node reports its whole
+/// cluster. Native units have only the metrics for problems, conditions, states
+/// and jobs. A tree without a daemon keeps its condition and its problems while
+/// `status` lists it. If no daemon runs at all, the command prints those and
+/// exits with 69.
 #[derive(clap::Args)]
 pub struct Args {
     /// The text format; use prometheus for a textfile collector or a Pushgateway

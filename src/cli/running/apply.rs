@@ -27,7 +27,7 @@ pub struct Args {
     /// Tree file, or with --undo a tree [default: all running trees]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Restore the configuration from before the last apply
+    /// Restore the configuration from before the last apply or rollback
     #[arg(long, conflicts_with = "vars")]
     undo: bool,
     /// With --undo, change nothing unless the named files are those from before.
@@ -42,6 +42,11 @@ pub struct Args {
     )]
     exact: Option<bool>,
     /// Roll back if a service fails to start or the timeout expires
+    ///
+    /// The rollback goes to the last revision that worked, and gets the full timeout
+    /// again. It always restores a changed configuration, and names the files that
+    /// differ. If the apply has changed only files, or has only retried the live
+    /// revision, there is nothing to restore and nothing restarts.
     #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
     rollback: bool,
     /// Stop this tree and remove it from its daemon

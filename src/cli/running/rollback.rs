@@ -26,6 +26,18 @@ pub struct Args {
     #[arg(value_name = "TREE")]
     pub(in crate::cli) tree: Option<String>,
     /// The revision [default: the last one that worked and was not rolled back]
+    ///
+    /// A revision has worked if its services came up from its own files, even after a
+    /// retry. It has not if one of them went into a crash loop and has never been
+    /// steady. With this option, the command also goes to a revision that failed. The
+    /// files on disk never choose the target.
+    ///
+    /// Without the option, a rollback after a successful one goes no further back,
+    /// and one after a failed rollback returns to the revision that worked before.
+    /// After an apply that only retried the live revision and failed, it tries that
+    /// revision again. After a refused apply, it stays at the running revision if
+    /// that has worked. So `woodward apply || woodward rollback` does not undo the
+    /// deploy before a refused release, unless the apply never reaches the daemon.
     #[arg(long, value_name = "NUMBER")]
     pub(in crate::cli) to: Option<String>,
     /// Use the `stored` or the `current` values of environment files and secret
@@ -34,6 +46,14 @@ pub struct Args {
     pub(in crate::cli) environment: Option<String>,
     /// Change nothing unless the named files are those of the revision. With
     /// --exact=false, start the files that are on disk [default: true]
+    ///
+    /// If a named file differs, is missing or is new, the command exits with 1. It
+    /// lists up to 100 files, the new ones last, and names any other revision whose
+    /// files are on disk. It compares the files again after a wait for a busy
+    /// service, and after the `before_apply` commands.
+    ///
+    /// With --exact=false, the new revision keeps the checksums of the target, so the
+    /// instances of a pool that a failed apply has not reached keep running.
     #[arg(
             long,
             value_name = "BOOL",

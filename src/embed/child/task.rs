@@ -19,6 +19,18 @@ impl Child<Routine> {
     /// task that blocks its thread cannot be dropped, and is abandoned instead. Use
     /// [`Task::thread`] or [`Context::blocking`] for blocking calls.
     ///
+    /// While a task blocks, services are still supervised. On a `current_thread` runtime, all other
+    /// tasks, actors and checks are blocked too. Their watchdogs still expire, because those tasks
+    /// have really stopped working.
+    ///
+    /// Tasks need the runtime to be running, even those with a thread of their own. If a
+    /// synchronous `main` calls `block_on` on a `current_thread` runtime only now and then, a
+    /// failed task stays up until the next call. Use a multi-threaded runtime for such a program.
+    ///
+    /// The functions of a task or a check are dropped on a thread of their own, so a `Drop` that is
+    /// slow or panics affects no other child. [`finish`](crate::embed::Running::finish) waits up to
+    /// a minute for it.
+    ///
     /// # Examples
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task};

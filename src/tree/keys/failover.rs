@@ -9,33 +9,101 @@ pub const FAILOVER: &[Key] = &[
         Kind::Choice(&["etcd", "pacemaker"]),
         "etcd",
         "The cluster backend. Its address is configured in the daemon's settings.",
+    )
+    .details(&[
+        "An apply cannot change it, so restart woodward instead. With `pacemaker`, a change of \
+         any key of the table takes effect after you generate and load the configuration again.",
+    ]),
+    key(
+        "nodes",
+        Kind::Strings,
+        "",
+        "The nodes that may run the tree, in order of preference. If an apply removes the active \
+         node from the list, the tree moves.",
     ),
-    key("nodes", Kind::Strings, "", "The nodes that may run the tree, in order of preference."),
     key(
         "timing",
         Kind::ChoiceOrTable(&["fast", "normal", "calm"], &[TIMING]),
         "normal",
         "The timing profile: how soon a node without heartbeats counts as dead.",
-    ),
+    )
+    .details(&[
+        "A standby cannot tell a dead node from a slow one, so it has to wait before it takes \
+         over. A short wait shortens an outage, and a long wait tolerates a slow network or an \
+         overloaded host.",
+        "A node may run failover groups only while it has a lease, which it renews with a \
+         heartbeat to etcd every `beat`. The lease lasts `hold` from the sending of the last \
+         confirmed heartbeat. If it expires, the node kills its groups and releases their \
+         addresses. Other nodes take over only after `wait`, which is longer than `hold`.",
+        "* `fast` has a `beat` of 0.2 s, a `hold` of 1.2 s and a `wait` of 1.5 s. etcd needs \
+         `--heartbeat-interval 50 --election-timeout 500`.",
+        "* `normal` has the defaults of the three keys, and works with etcd's defaults of 100 ms \
+         and 1000 ms.",
+        "* `calm` has a `beat` of 2 s, a `hold` of 20 s and a `wait` of 25 s, and works with any \
+         options of etcd.",
+        "After a power failure, the outage lasts `wait`, plus any power fencing, plus the start \
+         time of the services. `hold` must outlast an etcd leader election, which takes one to \
+         two election timeouts. Otherwise every election stops all groups. `woodward check` \
+         rejects unsafe values. If overload costs a node its lease more than once a month, \
+         choose a slower profile.",
+        "Clocks need not be synchronized, but their rates must agree within 5 %. woodward uses \
+         neither etcd's clock nor etcd's own leases. Stepping the clock forward past the end of \
+         the lease kills the node's groups, because it looks like a resumed virtual machine. To \
+         step it only before woodward starts, add `After=time-sync.target` to \
+         `woodward.service`, and enable `chrony-wait` or `systemd-time-wait-sync`.",
+        "All groups on a node must have the same timing, so change them together with `woodward \
+         apply` and no file. The change takes effect within two heartbeats, and stays pending \
+         while etcd is unreachable. It is refused during a cluster pause. It is also refused if \
+         it shortens the margin between `hold` and `wait` while woodward uses the node's \
+         watchdog device, so drain the node first.",
+    ]),
     key(
         "address",
         Kind::Strings,
         "",
         "Virtual IP addresses that move with the tree, such as \"10.0.0.50/24 dev eth0\".",
-    ),
+    )
+    .details(&[
+        "An address moves only within one network segment. Between networks, use DNS or routing. \
+         An apply is refused if the interface is missing or down, or if the address is already \
+         in use.",
+        "Every node checks once a second that the interfaces have a carrier, but does not notice \
+         faults further along the network. After 3 seconds without a link, the group moves, \
+         without `before_move`. It stays and is `degraded` if no eligible node has its links, or \
+         if maintenance mode or a pause is on. A standby without a link is the last choice for a \
+         takeover, and is never the target of a move.",
+    ]),
     key(
         "failback",
         Kind::ChoiceOrTable(FAILBACK_MODES, &[FAILBACK]),
         "earned",
         "When the tree moves back to a preferred node.",
-    ),
+    )
+    .details(&[
+        "A move interrupts the clients, so with `earned` a group returns to a node that comes \
+         earlier in `nodes` only when all these conditions are met:",
+        "* The node has the same release of the group, and its checks have found no obstacle.",
+        "* `steady`, `quiet` and `flap` have passed, and the node's last heartbeat is less than \
+         two `beat` intervals old.",
+        "* No node has a failed cleanup of the group, and no standby has mounted its disk.",
+        "* The `probe` command, if any, succeeds on that node.",
+        "If the group does not come up there, it goes back at once. With `manual`, or after \
+         `cluster move`, it returns only when you move it. `woodward cluster why` on the group's \
+         node shows how long a failback still has to wait.",
+    ]),
     key(
         "fencing",
         Kind::TableOrTables(&[FENCING]),
         "",
-        "Fence agents that power off a dead node before another takes over.",
-    ),
-    key("with", Kind::Strings, "", "Failover groups that must run on the same node as this tree."),
+        "Fence agents that power off a dead node before another takes over. Without one, the \
+         takeover of a shared disk waits for an operator.",
+    )
+    .guide("concepts/fencing.md"),
+    key("with", Kind::Strings, "", "Failover groups that must run on the same node as this tree.")
+        .details(&[
+            "A change of `with` or `apart` applies the next time that woodward chooses a node for \
+         the group. Use `woodward cluster move` to move a running group now.",
+        ]),
     key(
         "apart",
         Kind::Strings,
@@ -64,8 +132,17 @@ pub const FAILOVER: &[Key] = &[
         "isolate",
         Kind::Choice(&["pid"]),
         "",
-        "Run the services in PID namespaces, so that no process can escape by forking.",
-    ),
+        "Run each service in its own PID namespace, so that even forked processes die with the \
+         keeper. It needs root, and a change restarts the services.",
+    )
+    .details(&[
+        "A process named `woodward-warden` is then the parent of each service, and `status` and \
+         `MAINPID` show its PID. It forwards signals, except SIGSTOP, and passes on the exit \
+         status.",
+        "The service sees only its own namespace in /proc, and hooks and probes run outside it. \
+         No process outlives the main process, even with `stop.kill = \"process\"`, so an \
+         application dies with its launcher.",
+    ]),
     key(
         "gate",
         Kind::Boolean,
@@ -76,14 +153,18 @@ pub const FAILOVER: &[Key] = &[
         "failsafe",
         Kind::Boolean,
         "false",
-        "Keep the tree running without etcd while all its other nodes promise not to take over.",
-    ),
+        "Keep the tree running without etcd while all its other nodes promise not to take over. \
+         A change takes effect when the node has published it in etcd.",
+    )
+    .guide("guides/etcd.md"),
     key(
         "policy",
         Kind::Choice(&["best_effort", "strict"]),
         "best_effort",
-        "With strict, the tree is refused unless it has full split-brain protection, so that no single failure can make it run on two nodes.",
-    ),
+        "With `strict`, the tree is refused unless it has full split-brain protection, so that \
+         no single failure can make it run on two nodes.",
+    )
+    .guide("concepts/fencing.md"),
 ];
 
 /// The values of `failback`.
@@ -119,7 +200,7 @@ const FAILBACK: &[Key] = &[
         "quiet",
         Kind::Duration,
         "10m",
-        "How long the tree must have run without any restart before a failback.",
+        "How long the tree must have run without any restart or deploy before a failback.",
     ),
     key("flap", Kind::Duration, "1h", "The minimum time since the previous failback."),
     key(
@@ -157,7 +238,8 @@ const FENCING: &[Key] = &[
         "level",
         Kind::Integer(1, 9),
         "",
-        "The fencing level of this agent. If any agent of a level fails, the next level is tried.",
+        "The fencing level of this agent. Levels are tried from the lowest. If any agent of a \
+         level fails, the next level is tried.",
     ),
     key(
         "action",

@@ -1,11 +1,12 @@
 //! The one description of every key of a tree file. The reader, the hints, the JSON schema, the
-//! comparison of plans, the reference's table of what an apply does and the tests of keys are all
-//! derived from these rows.
+//! comparison of plans, `woodward help KEY`, the reference and the tests of keys are all derived
+//! from these rows.
 //!
 //! This module uses no other module, because `plan` reads it and the black-box tests include its
 //! source.
 
 mod failover;
+mod help;
 mod meaning;
 mod plain;
 mod probes;
@@ -17,6 +18,7 @@ mod supervisor;
 mod tables;
 
 pub use failover::FAILOVER;
+pub use help::Help;
 pub use meaning::{
     Apply, Container, Meaning, PathUse, ServiceKey, Unit, column, find_of_service, of_service,
 };
@@ -40,6 +42,9 @@ pub struct Key {
     pub default: &'static str,
     /// The description that editors show.
     pub about: &'static str,
+    /// What `woodward help` and the reference add to the description.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no help"))]
+    pub help: Help,
     /// What the key means for an apply, a unit and a container. Every key of a service needs it.
     pub meaning: Option<Meaning>,
     /// The key's part in a probe.
@@ -167,6 +172,7 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
         kind,
         default,
         about,
+        help: Help::NONE,
         meaning: None,
         role: Role::Setting,
         proof: Proof::None,

@@ -43,7 +43,8 @@ const CA_FILE: Key = key(
     "ca_file",
     Kind::Path,
     "",
-    "With an https URL: a PEM file with the CA certificates to trust. Default: those of the system.",
+    "With an https URL: a PEM file with the CA certificates to trust, or with the server's \
+     self-signed certificate. Default: those of the system.",
 )
 .path(PathUse::Guarded)
 .role(Role::OptionOf("http"))
@@ -77,10 +78,16 @@ pub const READY: &[Key] = &[
         .proved()
         .role(Role::NeedsProcess)
         .sample("true"),
-    key("fd", Kind::Integer(3, 1023), "", "Ready when the service writes a newline to this file descriptor.")
-        .role(Role::NeedsProcess)
-        .means(Apply::NextStart, Unit::NoDescriptors, Container::Refused(USE_NOTIFY))
-        .sample("3"),
+    key(
+        "fd",
+        Kind::Integer(3, 1023),
+        "",
+        "Ready when the service writes a newline to this file descriptor, which must be higher \
+         than those of `listen`.",
+    )
+    .role(Role::NeedsProcess)
+    .means(Apply::NextStart, Unit::NoDescriptors, Container::Refused(USE_NOTIFY))
+    .sample("3"),
     key("tcp", Kind::TcpAddress, "", "Ready when host:port accepts a connection.")
         .proved()
         .role(Role::Repeatable)
@@ -132,9 +139,10 @@ pub const READY: &[Key] = &[
         "service",
         Kind::Text,
         "",
-        "For an external child: ready when the service with this path is ready on another host, as reported \
-         through etcd.",
+        "For an external child: ready when the service with this full path is ready on another \
+         host, as reported through etcd.",
     )
+    .guide("guides/dependencies-between-hosts.md")
     .plain(Plain::Refused)
     .role(Role::Probe)
     .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
@@ -145,7 +153,8 @@ pub const READY: &[Key] = &[
         "device",
         Kind::Path,
         "",
-        "For an external child: ready while this device node exists. The path may be a symbolic link.",
+        "For an external child: ready while this character or block device exists. The path is \
+         absolute, and may be a symbolic link.",
     )
     .path(PathUse::Watched)
     .role(Role::Probe)
@@ -166,8 +175,9 @@ pub const READY: &[Key] = &[
         "settle",
         Kind::Duration,
         "0ms",
-        "How long the probe must keep succeeding before the service is ready. Without a probe, how long the \
-         service must run.",
+        "How long the probe must keep succeeding before the service is ready. Without a probe, \
+         how long the service must run. For an external child, how long to wait after its \
+         service has become ready.",
     )
     .proved()
     .sample("'7s'"),
@@ -231,7 +241,8 @@ pub const HEALTH: &[Key] = &[
         "memory",
         Kind::Size,
         "",
-        "A memory mark, beside any probe: a service that stays above it is restarted in an orderly way.",
+        "A memory mark, alone or beside a probe: a service that stays above it is restarted in \
+         an orderly way.",
     )
     .plain(Plain::Refused)
     .means(Apply::Now, Unit::InFile, Container::OnHost)
@@ -263,7 +274,8 @@ pub const HEALTH: &[Key] = &[
         "retry_every",
         Kind::Duration,
         "",
-        "A shorter interval between checks that applies after a failed check. Default: the same as every.",
+        "A shorter interval from the start of a failed check to the start of the next. Default: \
+         the same as `every`.",
     )
     .proved()
     .sample("'7s'")
@@ -319,7 +331,8 @@ pub const BUSY: &[Key] = &[
         "notify",
         Kind::OnlyTrue,
         "",
-        "Busy from X_WOODWARD_BUSY=1 until X_WOODWARD_BUSY=0, sent to NOTIFY_SOCKET.",
+        "Busy from X_WOODWARD_BUSY=1 until X_WOODWARD_BUSY=0, sent to NOTIFY_SOCKET. It is not \
+         available for a container, a unit or a task.",
     )
     .role(Role::NeedsProcess)
     .means(
@@ -336,7 +349,7 @@ pub const BUSY: &[Key] = &[
         "resume",
         Kind::Command,
         "",
-        "Tells a drained service that keeps running to accept work again.",
+        "Tells a drained service that keeps running to accept work again. It needs `drain`.",
     )
     .means(Apply::Now, Unit::Allowed, Container::Inside)
     .sample("'true'")

@@ -14,9 +14,6 @@ use crate::plan::Plan;
 /// systemd ignores it, and `units import` reads it.
 pub(crate) const LEFT_OUT: &str = "X-OptionalAfter";
 
-/// The effect of the deviation.
-pub(crate) const EFFECT: &str = "`optional_after` does not order a service against an external child or the services that wait for one, because systemd would wait for ever; woodward waits up to a minute";
-
 /// Returns whether the start of a node waits until the node `external` is up.
 fn waits_for(layout: &Layout<'_>, at: NodeIndex, external: NodeIndex) -> bool {
     let branches = |at: NodeIndex| layout.nodes[at].ancestors.iter().copied().chain([at]);

@@ -5,7 +5,7 @@ use crate::plan::sandbox::CAPABILITIES;
 use crate::units::{Scope, escape};
 
 /// The restrictions of `harden = "strict"` that have no tree key of their own. This list must match
-/// the table in `docs/reference/tree-files.md`.
+/// the list in `woodward help harden`.
 const STRICT: &[(&str, &str, &str)] = &[
     ("ProtectSystem", "strict", "Everything except the service's own directories is read-only."),
     ("ProtectHome", "read-only", "Home directories are read-only."),

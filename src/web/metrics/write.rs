@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use super::families::{Family, MetricType};
+
 /// A text format for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
@@ -41,31 +43,12 @@ impl Format {
     }
 }
 
-/// The types of metric families that woodward uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MetricType {
-    Gauge,
-    Counter,
-    Info,
-}
-
-impl MetricType {
-    /// Returns the suffix of the sample names for this type.
-    pub(super) fn suffix(self) -> &'static str {
-        match self {
-            MetricType::Gauge => "",
-            MetricType::Counter => "_total",
-            MetricType::Info => "_info",
-        }
-    }
-}
-
 /// Builds the metrics text. A family without samples is omitted.
 #[derive(Debug, Default)]
 pub(super) struct MetricsWriter {
     format: Format,
     text: String,
-    name: &'static str,
+    family: Option<&'static Family>,
     head: String,
 }
 
@@ -75,16 +58,15 @@ impl MetricsWriter {
     }
 
     /// Starts a metric family. The following samples belong to it.
-    pub(super) fn family(&mut self, name: &'static str, kind: MetricType, about: &str) {
+    pub(super) fn family(&mut self, family: &'static Family) {
+        let &Family { name, kind, about, .. } = family;
         let suffix = kind.suffix();
         let kind = match kind {
-            MetricType::Gauge => "gauge",
-            MetricType::Counter => "counter",
             // A parser of the classic format would drop the whole page for the type `info`.
             MetricType::Info if self.format == Format::Prometheus => "gauge",
-            MetricType::Info => "info",
+            _ => kind.name(),
         };
-        self.name = name;
+        self.family = Some(family);
         if self.format == Format::Prometheus {
             // The classic format names a family like its samples, and does not escape quotes in a
             // help text.
@@ -101,10 +83,17 @@ impl MetricsWriter {
     }
 
     /// Writes one sample of the current family.
-    pub(super) fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
+    pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: f64) {
+        let Some(family) = self.family else { return };
+        debug_assert!(
+            labels.iter().map(|(name, _)| name).eq(family.labels),
+            "the reference lists other labels for {}",
+            family.name
+        );
+
         self.text.push_str(&std::mem::take(&mut self.head));
-        self.text.push_str(self.name);
-        self.text.push_str(suffix);
+        self.text.push_str(family.name);
+        self.text.push_str(family.kind.suffix());
         if !labels.is_empty() {
             let labels: Vec<String> = labels
                 .iter()

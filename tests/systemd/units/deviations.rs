@@ -47,9 +47,7 @@ fn script(text: &str, keys: &str) -> String {
 }
 
 #[test]
-fn every_deviation_has_a_row_and_a_test() {
-    let readme =
-        fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
+fn every_deviation_has_a_test() {
     let tests =
         fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
     let tested_elsewhere = [
@@ -72,13 +70,9 @@ fn every_deviation_has_a_row_and_a_test() {
         "run-ends-early",
     ];
     for name in Deviation::ALL.iter().map(|deviation| deviation.name()) {
-        assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
         let test = format!("fn deviation_{}()", name.replace('-', "_"));
         assert!(tests.contains(&test) || tested_elsewhere.contains(&name), "no {test}");
     }
-    // The page also has a table of systemd's settings, whose names are capitalized.
-    let found = readme.split("\n| `").skip(1).filter(|row| row.starts_with(char::is_lowercase));
-    assert_eq!(found.count(), Deviation::ALL.len(), "a row names no deviation");
 }
 
 /// Deviations that follow from the plan, and not from a line of a unit.

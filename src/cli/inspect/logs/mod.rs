@@ -36,6 +36,22 @@ use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
 /// Show service output
+///
+/// A search covers only the service's current destination, and not one that it
+/// had before an apply. Without a daemon, it leaves out a separate file of
+/// `stderr`. Lines from a file that several services share are shown with the
+/// file's name, because their writer is unknown. A line longer than 1 MiB is
+/// searched in pieces. The matching lines of the files of `run -d` are read into
+/// memory, so give a search of many noisy services a pattern or a time range.
+///
+/// Exact times in a log file need `output.stamp = "time"`. Otherwise the time of
+/// a line is accurate to about a sixteenth of its age, and after a restart of the
+/// daemon only the file's own timestamp is known. A line with an uncertain time
+/// is shown with --:--:--. If it may be outside the range, it is included with a
+/// warning.
+///
+/// With --json, lines from a file have no color codes or cursor controls, and
+/// their `seq` and `generation` are 0. An unknown time is `"at": 0`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'

@@ -27,9 +27,14 @@ pub(crate) struct Loss {
 
 const IGNORED_KEY: &str = "ignored-key";
 
+const fn as_in_native_units(deviation: Deviation) -> (&'static str, &'static str) {
+    (deviation.name(), deviation.effect())
+}
+
 /// The names and texts of the losses that `--strict` refuses. A new row would fail the scripts that
 /// pass today.
 const STRICT: &[(&str, &str)] = &[
+    (IGNORED_KEY, "the key that the report names has no effect"),
     ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
     (
         "no-limit",
@@ -48,17 +53,11 @@ const STRICT: &[(&str, &str)] = &[
         "no-dev-stdout",
         "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd",
     ),
-    ("log-rotation", "Log files are not rotated."),
-    (
-        "no-apply-first",
-        "A one-shot with `apply_first` runs after the changed services have stopped, and its failure does not prevent the change.",
-    ),
-    ("no-before-kill", "No command collects evidence before a hung service is killed."),
-    ("no-console", "The service has no terminal, and stop.input is not typed."),
-    (
-        "timer-rules",
-        "A scheduled job follows systemd's rules for daylight saving and for missed and overlapping runs.",
-    ),
+    as_in_native_units(Deviation::LogRotation),
+    as_in_native_units(Deviation::NoApplyFirst),
+    as_in_native_units(Deviation::NoBeforeKill),
+    as_in_native_units(Deviation::NoConsole),
+    as_in_native_units(Deviation::TimerRules),
 ];
 
 /// The losses that `--strict` allows, because they come with systemd or depend on the host and the
@@ -80,7 +79,7 @@ const NOTABLE: &[(&str, &str)] = &[
         "not-run-again",
         "a one-shot that you start manually does not run again when its restart group restarts",
     ),
-    (Deviation::OptionalUnordered.name(), optional::EFFECT),
+    as_in_native_units(Deviation::OptionalUnordered),
     (
         "socket-starts",
         "a connection starts a service that you have stopped, so stop its sockets too",
@@ -144,7 +143,12 @@ const COMMON: &[(&str, &str)] = &[
 
 /// Returns the names of the losses.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    STRICT.iter().chain(NOTABLE).chain(COMMON).map(|(name, _)| *name).chain([IGNORED_KEY])
+    STRICT.iter().chain(NOTABLE).chain(COMMON).map(|(name, _)| *name)
+}
+
+/// Returns one loss of each name, without a path.
+pub(crate) fn all() -> impl Iterator<Item = Loss> {
+    names().map(|name| Loss::named("", name))
 }
 
 impl Loss {
