@@ -52,16 +52,13 @@ fn the_reference_names_every_key_of_a_tree_file() {
     );
 
     // Only code counts, because many keys are also ordinary words.
-    let page = read("docs/reference/tree-files.md");
+    let page = read("docs/reference/keys.md") + &read("docs/reference/tree-files.md");
     let code = page.split('`').skip(1).step_by(2);
     let named: BTreeSet<&str> = code
         .flat_map(|code| code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
         .collect();
     let missing: Vec<_> = keys.difference(&named).collect();
-    assert!(
-        missing.is_empty(),
-        "docs/reference/tree-files.md does not name these keys: {missing:?}"
-    );
+    assert!(missing.is_empty(), "the reference does not name these keys: {missing:?}");
 }
 
 /// Returns each complete tree with its page.

@@ -71,12 +71,10 @@ fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 
-    let page = |name| {
-        fs::read_to_string(repository("docs/reference").join(name)).expect("the page is there")
-    };
-    let pages = page("unit-deviations.md") + &page("plain-units.md");
+    let page = fs::read_to_string(repository("docs/reference/unit-deviations.md"))
+        .expect("the page is there");
     for name in &names {
-        assert!(pages.contains(&format!("`{name}`")), "the reference lacks {name}");
+        assert!(page.contains(&format!("`{name}`")), "the reference lacks {name}");
     }
     export(&bed, &samples::tree(""), &["--accept", &Vec::from_iter(names).join(",")])
         .expect("each name is accepted");

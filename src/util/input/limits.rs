@@ -199,6 +199,7 @@ mod tests {
             assert!(page.contains(&row), "docs/reference/limits.md lacks the row {row}");
         }
 
+        let page = include_str!("../../../docs/reference/storage-failures.md");
         for timeout in [crate::util::input::READ_TIMEOUT, crate::util::input::hang::CHECK_TIMEOUT] {
             assert!(page.contains(&format!("waits up to {} s", timeout.as_secs())), "{timeout:?}");
         }
