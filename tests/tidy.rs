@@ -411,13 +411,12 @@ fn receivers<'a>(line: &'a str, call: &'a str) -> impl Iterator<Item = &'a str> 
 
 #[test]
 fn only_the_codec_knows_the_fields_of_events() {
-    // The journal gets every field under its name, and `capi` is a client of the released API.
+    // The journal gets every field under its name.
     let except = [
         "record/events/codec.rs",
         "record/events/codec/sentences.rs",
         "record/events/fact.rs",
         "record/destinations/journal.rs",
-        "capi/",
         "control/client/routes.rs",
     ];
     // These are not events, but have methods of the same names.
