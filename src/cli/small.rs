@@ -109,7 +109,13 @@ pub fn main() -> ExitCode {
     });
     let command = match parsed {
         Ok(cli) => cli.command,
-        Err(error) => return report_parse_error(&error, &words),
+        Err(error) => {
+            // The help needs the summaries of all commands, which `defer` has left out.
+            let mut whole = Cli::command();
+            whole.build();
+            let error = whole.try_get_matches_from(&words).err().unwrap_or(error);
+            return report_parse_error(&error, &words);
+        }
     };
 
     if !matches!(command, CliCommand::Run(_)) {
