@@ -87,8 +87,8 @@ fn help_has_the_rules_of_a_key_a_deviation_and_a_command() {
     check(&bed, &["help", "files"], 0, &files);
     check(&bed, &["help", "container"], 0, &["container.keep\n"]);
     check(&bed, &["help", "container.keep"], 0, &["`docker rm NAME`"]);
-    check(&bed, &["help", "log-file"], 0, &["Native:  lines in log files", "Plain:   create"]);
-    check(&bed, &["help", "no-escalation"], 0, &["Plain:   no failure escalates"]);
+    check(&bed, &["help", "log-file"], 0, &["Native:  Lines in log files", "Plain:   Create"]);
+    check(&bed, &["help", "no-escalation"], 0, &["Plain:   No failure escalates"]);
 
     let guarantee = "Exit code 0 guarantees:\n  The failover group is down";
     check(&bed, &["help", "cluster", "stop"], 0, &[guarantee, "\nExamples:\n"]);

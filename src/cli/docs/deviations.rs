@@ -36,12 +36,26 @@ const TOPICS: [(Topic, &str, &str); 5] = [
 /// Returns the kinds of units that have a deviation of this name, each with its effect there.
 pub(super) fn effects(name: &str) -> Vec<(&'static str, String)> {
     let native = Deviation::named(name).map(|deviation| ("Native", describe(deviation)));
-    let plain = losses::all().find(|loss| loss.name == name).map(|loss| ("Plain", loss.text + "."));
+    let plain =
+        losses::all().find(|loss| loss.name == name).map(|loss| ("Plain", sentence(&loss.text)));
     native.into_iter().chain(plain).collect()
 }
 
 fn describe(deviation: Deviation) -> String {
-    format!("{}. {}", deviation.effect(), deviation.advice()).trim_end().to_owned()
+    format!("{} {}", sentence(deviation.effect()), deviation.advice()).trim_end().to_owned()
+}
+
+/// Turns a clause of a report into a sentence. The names of programs and commands keep their case.
+fn sentence(clause: &str) -> String {
+    const NAMES: [&str; 4] = ["systemd ", "systemctl ", "journald ", "units apply "];
+
+    let mut sentence = format!("{clause}.");
+    if !NAMES.iter().any(|name| clause.starts_with(name))
+        && let Some(first) = sentence.get_mut(..1)
+    {
+        first.make_ascii_uppercase();
+    }
+    sentence
 }
 
 /// Returns `docs/reference/unit-deviations.md`.
@@ -61,7 +75,7 @@ pub(super) fn page() -> String {
 
     let plain = |fails_strict: bool| {
         let members = losses::all().filter(|loss| loss.fails_strict == fails_strict);
-        table(members.map(|loss| (loss.name, loss.text + ".")).collect())
+        table(members.map(|loss| (loss.name, sentence(&loss.text))).collect())
     };
     page + &format!(
         "\n## Deviations of plain units\n\n\
@@ -83,16 +97,24 @@ fn table(mut rows: Vec<(&str, String)>) -> String {
 fn proved_keys() -> String {
     let (mut compared, mut directives, mut unneeded) = (Vec::new(), Vec::new(), Vec::new());
     let mut unproved_tables: Vec<String> = Vec::new();
-    for entry in entries() {
+    let all = entries();
+    for entry in &all {
         let name = &entry.name;
         if unproved_tables.iter().any(|prefix| name.starts_with(prefix)) {
             continue;
         }
+
+        let has_other_proof_elsewhere =
+            all.iter().any(|other| other.name == *name && other.key.proof != entry.key.proof);
+        let label = match entry.sections.first() {
+            Some(section) if has_other_proof_elsewhere => format!("`{name}` of {section}"),
+            _ => format!("`{name}`"),
+        };
         match entry.key.proof {
-            Proof::Equal => compared.push(format!("`{name}`")),
-            Proof::EqualFor(values) => compared.push(format!("`{name}` ({})", values.join(", "))),
-            Proof::Directive => directives.push(format!("`{name}`")),
-            Proof::Unneeded => unneeded.push(format!("`{name}`")),
+            Proof::Equal => compared.push(label),
+            Proof::EqualFor(values) => compared.push(format!("{label} ({})", values.join(", "))),
+            Proof::Directive => directives.push(label),
+            Proof::Unneeded => unneeded.push(label),
             // Such a table is judged by the keys inside it.
             Proof::None if matches!(entry.key.kind, Kind::Table(_) | Kind::Tables(_)) => {}
             Proof::None | Proof::Differs(_) => unproved_tables.push(format!("{name}.")),

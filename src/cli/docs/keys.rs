@@ -24,7 +24,7 @@ pub(super) struct Entry {
     pub(super) name: String,
     pub(super) key: &'static Key,
     /// The sections in which the key has this meaning.
-    sections: Vec<&'static str>,
+    pub(super) sections: Vec<&'static str>,
 }
 
 impl Entry {
