@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 
-use crate::embed::{Builder, Control, Event, Exit};
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-
 #[cfg(feature = "program")]
 pub use crate::cli::main;
 pub use crate::embed::events::EventTexts;
+use crate::embed::{Builder, Control, Event, Exit};
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::EventData;
 pub use crate::record::events::typed::TreeOutcome;
 pub use crate::util::version::set_commit;
 
@@ -77,6 +76,8 @@ pub mod acs {
 }
 
 pub mod control {
+    #[cfg(feature = "full")]
+    pub use crate::control::routes;
     pub mod client {
         pub use crate::control::client::{Client, encode};
     }

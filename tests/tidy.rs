@@ -417,7 +417,6 @@ fn only_the_codec_knows_the_fields_of_events() {
         "record/events/codec/sentences.rs",
         "record/events/fact.rs",
         "record/destinations/journal.rs",
-        "control/client/routes.rs",
     ];
     // These are not events, but have methods of the same names.
     let others = ["params", "invocation", "unit", "state"];
@@ -433,15 +432,7 @@ fn only_the_codec_knows_the_fields_of_events() {
             calls.any(|call| receivers(line, call).any(|receiver| !others.contains(&receiver)))
         };
 
-        // A route has such methods too, and its chain of calls may span lines.
-        let mut is_route = false;
-        let lines = s.product_code(&except).filter(|(_, line)| {
-            if !line.trim_start().starts_with('.') {
-                is_route = false;
-            }
-            is_route |= ["routes::", "route.", "let route ="].iter().any(|it| line.contains(it));
-            has_events && !is_route && reads(line)
-        });
+        let lines = s.product_code(&except).filter(|(_, line)| has_events && reads(line));
         lines
             .map(|(n, _)| {
                 (n, "a field is used by name; declare it in record/events/typed.rs".into())
@@ -455,7 +446,7 @@ fn commands_take_their_routes_from_the_client() {
     check(|s| {
         let servers = ["control/", "web/", "tools/systemd/installed/server.rs"];
         let lines = s.product_code(&servers).filter(|(_, line)| line.contains("\"/v1"));
-        lines.map(|(n, _)| (n, "use control/client/routes.rs".into())).collect()
+        lines.map(|(n, _)| (n, "use a type of control/api/requests".into())).collect()
     });
 }
 

@@ -4,18 +4,17 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use http_body_util::LengthLimitError;
 
-use super::message::ApiError;
 use super::server::json;
 use crate::util::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
-use crate::util::report::Code;
+use crate::util::report::Failure;
 
 /// Middleware that refuses an oversized request before any handler sees it.
 pub(crate) async fn limit(request: Request, next: Next) -> Response {
     let refuse = |status, why: &dyn std::fmt::Display| {
-        json(status, &ApiError::with_code(Code::Usage, format!("cannot accept the request: {why}")))
+        json(status, &Failure::usage(format!("cannot accept the request: {why}"))).into_response()
     };
     let (head, body) = request.into_parts();
     let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();

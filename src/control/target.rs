@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
 use crate::control::client::{self, Client};
-use crate::control::message::ApiError;
 use crate::control::places::Host;
 use crate::settings::{self, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -121,9 +120,9 @@ pub fn warn_if_silent(client: &Client, what: &str) {
 }
 
 /// Like [`warn_if_silent`], for a caller that already has the error.
-pub fn warn_about_silent(silent: Option<&ApiError>, what: &str) {
+pub fn warn_about_silent(silent: Option<&Failure>, what: &str) {
     let Some(silent) = silent else { return };
-    for error in silent.error.lines() {
+    for error in silent.message.lines() {
         print_stderr(format_args!("warning: {error}; {what}"));
     }
     if let Some(hint) = &silent.hint {
@@ -136,18 +135,14 @@ pub fn warn_about_silent(silent: Option<&ApiError>, what: &str) {
 pub fn query_each<Q, T>(
     questions: impl IntoIterator<Item = Q>,
     what: &str,
-    ask: impl Fn(Q) -> Result<T, ApiError>,
-) -> Result<Vec<T>, ApiError> {
+    ask: impl Fn(Q) -> Result<T, Failure>,
+) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     let mut away = Vec::new();
     for question in questions {
         match ask(question) {
             Ok(answer) => all.push(answer),
-            Err(problem)
-                if [Code::NoDaemon, Code::TryAgain]
-                    .iter()
-                    .any(|code| code.number() == problem.code) =>
-            {
+            Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => {
                 away.push(problem);
             }
             Err(problem) => return Err(problem),
@@ -164,6 +159,6 @@ pub fn query_each<Q, T>(
 
 /// Returns the error for a response that cannot be parsed. It comes from another version of
 /// woodward, or from another program.
-pub fn invalid_response(error: &serde_json::Error) -> ApiError {
-    ApiError::with_code(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
+pub fn invalid_response(error: &serde_json::Error) -> Failure {
+    Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
 }

@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 pub use hyper::body::Incoming;
 use tokio::net::UnixStream;
 
-use crate::control::params::KEEP_WAITING;
+use crate::control::api::KEEP_WAITING;
 use crate::net::client::DaemonConnection;
 
 /// Why an exchange failed.

@@ -10,7 +10,8 @@ use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction, Value,
 use super::{Args, member, startup};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::{Snapshot, Store};
-use crate::control::client::routes;
+use crate::control::api::requests;
+use crate::control::client::call;
 use crate::control::places::current_socket;
 use crate::plan::{Plan, external};
 use crate::settings::Settings;
@@ -53,7 +54,7 @@ async fn check_member(
 ) -> Result<(), Failure> {
     let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
     let socket = current_socket(&args.socket, &args.run);
-    let running = routes::cluster().call(&socket).await.ok();
+    let running = call(&socket, requests::Cluster).await.ok();
     if running.as_ref().is_some_and(|report| !report.has_etcd()) {
         // An outage must not prevent the upgrade that repairs it.
         return Ok(());

@@ -246,7 +246,7 @@ async fn reload_on_sighup(handle: Handle, tree: String) {
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = result {
-        let message = &refusal.failure.message;
+        let message = &refusal.message;
         handle.record().log_activity(Level::Critical, message);
         if !handle.record().drop_in().is_some_and(|options| options.logs_to_stdout) {
             print_stderr(with_program_names(message));
@@ -296,7 +296,7 @@ async fn apply_on_sighup(
             }
         }
         Err(refusal) => {
-            let text = refusal.failure.message;
+            let text = refusal.message;
             print_stderr(&text);
             let last = text.lines().last().unwrap_or_default().to_owned();
             handle.record().note("", 0, EventKind::ApplyRefused, last);

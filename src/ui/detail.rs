@@ -3,7 +3,7 @@
 
 use super::page;
 use super::style::{Style, blanks, wrap};
-use crate::control::message::{Run, Shown};
+use crate::control::api::{Run, Shown};
 use crate::record::Line;
 use crate::record::analysis::condition::{Condition, Status};
 use crate::record::format::{self, leaf};
@@ -194,7 +194,7 @@ fn format_log_lines(row: &ChildState, lines: &[Line], context: RenderContext) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::message::Memory;
+    use crate::control::api::Memory;
     use crate::record::view::{Failure, Health, Row};
     use crate::ui::style::WIDTH;
 

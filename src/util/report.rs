@@ -1,6 +1,7 @@
 //! Exit codes of commands, and failures with hints for the user.
 
 pub(crate) mod background;
+mod wire;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,8 +10,11 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 use super::sync::Locked;
 use super::terminal;
+pub use wire::ApiError;
 
 /// The parameters of the colour codes that woodward's own output uses.
 pub(crate) const OWN_COLOURS: [&str; 7] = ["0", "2", "32", "2;32", "33", "1;31", "36"];
@@ -55,6 +59,12 @@ pub enum Code {
 }
 
 impl Code {
+    /// Returns the code of a failure that was sent or stored as `number`.
+    pub(crate) fn of_failure(number: u8) -> Code {
+        let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
+        known.into_iter().find(|code| code.number() == number).unwrap_or(Code::Failed)
+    }
+
     /// Returns the numeric exit code.
     pub const fn number(self) -> u8 {
         match self {
@@ -76,8 +86,9 @@ impl From<Code> for ExitCode {
     }
 }
 
-/// The failure of a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The failure of a command or of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "ApiError", into = "ApiError")]
 pub struct Failure {
     /// The exit code.
     pub code: Code,
@@ -85,12 +96,14 @@ pub struct Failure {
     pub message: String,
     /// An instruction that tells the user how to fix the problem.
     pub hint: Option<String>,
+    /// All matching paths, if a PATH argument was ambiguous.
+    pub paths: Vec<String>,
 }
 
 impl Failure {
     /// Creates a failure without a hint.
     pub fn new(code: Code, message: impl Into<String>) -> Failure {
-        Failure { code, message: message.into(), hint: None }
+        Failure { code, message: message.into(), hint: None, paths: Vec::new() }
     }
 
     /// Creates a failure for invalid usage.

@@ -29,9 +29,8 @@ use serde::Deserialize;
 use super::accounts::{Accounts, Role};
 use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
-use crate::control::message::ApiError;
 use crate::net::renewed::Reloadable;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// The header in which the page sends its session's token with every request.
 const TOKEN_HEADER: &str = "x-woodward-token";
@@ -110,7 +109,7 @@ pub enum Login {
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
-    problem: ApiError,
+    problem: Failure,
 }
 
 impl IntoResponse for Refusal {
@@ -120,7 +119,7 @@ impl IntoResponse for Refusal {
 }
 
 /// Returns an error response with this status.
-pub fn refused(status: StatusCode, problem: ApiError) -> Refusal {
+pub fn refused(status: StatusCode, problem: Failure) -> Refusal {
     Refusal { status, problem }
 }
 
@@ -183,17 +182,14 @@ impl Access {
             let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(
                 StatusCode::MISDIRECTED_REQUEST,
-                ApiError::with_code(Code::NotPermitted, error).hint(hint),
+                Failure::new(Code::NotPermitted, error).hint(hint),
             ));
         }
 
         let elsewhere = || {
             let error = "cannot accept a cross-origin request";
             let hint = "if you use a proxy, make it forward the Host header unchanged";
-            refused(
-                StatusCode::FORBIDDEN,
-                ApiError::with_code(Code::NotPermitted, error).hint(hint),
-            )
+            refused(StatusCode::FORBIDDEN, Failure::new(Code::NotPermitted, error).hint(hint))
         };
         let changes = !matches!(*method, Method::GET | Method::HEAD);
         if let Some(origin) = text(header::ORIGIN)
@@ -281,14 +277,14 @@ impl Access {
                 format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(
                 StatusCode::FORBIDDEN,
-                ApiError::with_code(Code::NotPermitted, error).hint(hint),
+                Failure::new(Code::NotPermitted, error).hint(hint),
             ));
         }
 
         let is_from_page =
             visitor.session.as_ref().is_some_and(|session| has_token(headers, session));
         if changes && !visitor.has_credentials && !is_from_page {
-            let problem = ApiError::with_code(
+            let problem = Failure::new(
                 Code::NotPermitted,
                 "cannot do that: this page belongs to an earlier login session",
             )
@@ -340,11 +336,11 @@ impl Access {
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                ApiError::with_code(Code::NotPermitted, "cannot log in: wrong name or password"),
+                Failure::new(Code::NotPermitted, "cannot log in: wrong name or password"),
             )),
             None => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                ApiError::with_code(
+                Failure::new(
                     Code::NotPermitted,
                     "cannot log in: this link is not valid for the running web console",
                 )

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::control::client::MISSING;
-use crate::control::message::ApiError;
 use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::stored_output;
@@ -24,7 +22,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::output::stores::Store;
 use crate::runtime::recovery::applied::Source;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
 
 /// The endpoints that a history can answer.
@@ -117,7 +115,7 @@ impl Stored {
         &self,
         address: &str,
         params: &[(String, String)],
-    ) -> Result<Value, ApiError> {
+    ) -> Result<Value, Failure> {
         let since = number::<u64>(params, "since")?;
         let now = clock::wall();
         if address == "incidents" {
@@ -136,9 +134,8 @@ impl Stored {
         let mut answers = Vec::new();
         for path in &self.paths {
             let last = trees.iter().find(|last| last.rows.iter().any(|row| row.path == *path));
-            let unknown = || {
-                ApiError::new(MISSING, format!("cannot find {path}: no such path in the history"))
-            };
+            let unknown =
+                || Failure::usage(format!("cannot find {path}: no such path in the history"));
             let last = last.ok_or_else(unknown)?;
 
             let asked = Asked { path, since, now };
@@ -181,7 +178,7 @@ impl Stored {
         why
     }
 
-    fn incidents(&self, query: &Query) -> Result<Incidents, ApiError> {
+    fn incidents(&self, query: &Query) -> Result<Incidents, Failure> {
         let mut found = Incidents { since: query.since, ..Incidents::default() };
         for (name, kept) in
             offline::histories(&self.histories.host, self.histories.state.as_deref())
@@ -193,7 +190,7 @@ impl Stored {
                 Ok(more) => found = found.merge(more),
                 Err(error) if self.paths.iter().any(|path| is_within(path, &name)) => {
                     let message = format!("cannot read the history of {name}: {error}");
-                    return Err(ApiError::with_code(Code::Failed, message));
+                    return Err(Failure::new(Code::Failed, message));
                 }
                 Err(_) => {}
             }
@@ -220,14 +217,10 @@ pub(super) fn merge(mut one: Value, other: Value) -> Value {
 fn number<T: std::str::FromStr>(
     params: &[(String, String)],
     name: &str,
-) -> Result<Option<T>, ApiError> {
+) -> Result<Option<T>, Failure> {
     let text =
         params.iter().find(|(key, text)| key == name && !text.is_empty()).map(|(_, text)| text);
-    let invalid = || {
-        ApiError::with_code(
-            Code::Usage,
-            format!("cannot handle the request: `{name}=` is not a valid number"),
-        )
-    };
+    let invalid =
+        || Failure::usage(format!("cannot handle the request: `{name}=` is not a valid number"));
     text.map(|text| text.parse().map_err(|_| invalid())).transpose()
 }

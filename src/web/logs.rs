@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http_body_util::channel::{Channel, SendError, Sender};
-use hyper::Method;
+
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
@@ -21,9 +21,9 @@ use tokio::task::JoinSet;
 use super::history::Stored;
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
-use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
+use crate::control::api::{Dropped, requests};
+use crate::control::client::{self, Answers, Endpoint};
 use crate::control::log_search::{self, LastLines, Sources};
-use crate::control::message::{ApiError, Dropped};
 use crate::control::stored_output::History;
 use crate::control::{comes_after, target};
 use crate::record::Line;
@@ -31,8 +31,7 @@ use crate::record::format::is_within;
 use crate::record::log_search::filter::{Filter, Options};
 use crate::record::log_search::search::StreamKey;
 use crate::record::output::stores::Store;
-use crate::settings::Setting;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::task::{boxed, spawn, spawn_blocking};
 
 const DEFAULT_LINES: usize = 1000;
@@ -110,17 +109,19 @@ struct Reported {
 
 impl Reported {
     /// Asks a daemon for its lines, and where it stores older ones.
-    async fn add(&mut self, socket: &Path, paths: &[String]) -> Result<(), ApiError> {
+    async fn add(&mut self, socket: &Path, paths: &[String]) -> Result<(), Failure> {
         let mut current = paths.to_vec();
         match lines_in_memory(socket, paths).await {
             Ok(lines) => self.memory.extend(lines),
-            Err(problem) if problem.code == MISSING && !paths.is_empty() => {
+            Err(problem) if problem.code == Code::Usage && !paths.is_empty() => {
                 current.clear();
                 for path in paths {
-                    let uri = format!("/v1/logs?path={}&n=0", encode(path));
-                    match client::ask::<Vec<Line>>(Method::GET, socket, &uri).await {
+                    let none = requests::Logs { n: Some(0), ..requests::Logs::of(path) };
+                    match client::call(socket, none).await {
                         Ok(_) => current.push(path.clone()),
-                        Err(problem) if problem.code == MISSING => self.removed.push(path.clone()),
+                        Err(problem) if problem.code == Code::Usage => {
+                            self.removed.push(path.clone())
+                        }
                         Err(problem) => return Err(problem),
                     }
                 }
@@ -136,16 +137,15 @@ impl Reported {
             return Ok(());
         }
         // The stores of the other services tell where the output of a removed service is.
-        let list = if current.len() < paths.len() { String::new() } else { path_list(paths) };
-        let uri = format!("/v1/logs/stores?path={list}");
-        match client::ask::<Vec<Store>>(Method::GET, socket, &uri).await {
+        let paths = if current.len() < paths.len() { Vec::new() } else { paths.to_vec() };
+        match client::call(socket, requests::LogStores { paths }).await {
             Ok(stores) => self.stores.extend(stores),
             Err(problem) => {
-                self.warnings.push(format!("only recent lines are searched: {}", problem.error));
+                self.warnings.push(format!("only recent lines are searched: {}", problem.message));
             }
         }
 
-        let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
+        let settings = client::if_supported(client::call(socket, requests::Settings).await)?;
         let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
         if let Some(history) = history
             && !history.value.is_empty()
@@ -162,7 +162,7 @@ impl Reported {
         stored: Option<Stored>,
         filter: &Filter,
         count: usize,
-    ) -> Result<Found, ApiError> {
+    ) -> Result<Found, Failure> {
         let Reported { mut memory, stores, histories, removed, mut warnings } = self;
         let (mut stores, neighbours): (Vec<Store>, Vec<Store>) =
             stores.into_iter().partition(|store| log_search::contains(paths, &store.path));
@@ -190,7 +190,7 @@ impl Reported {
         if let Some(path) = unknown.first()
             && unknown.len() == paths.len()
         {
-            return Err(ApiError::new(MISSING, describe(path)));
+            return Err(Failure::usage(describe(path)));
         }
         warnings.extend(unknown.iter().map(|path| describe(path)));
 
@@ -217,32 +217,22 @@ impl Reported {
     }
 }
 
-async fn lines_in_memory(socket: &Path, paths: &[String]) -> Result<Vec<Line>, ApiError> {
-    let uri = format!("/v1/logs?path={}&n={ALL_LINES}", path_list(paths));
-    client::ask(Method::GET, socket, &uri).await
+async fn lines_in_memory(socket: &Path, paths: &[String]) -> Result<Vec<Line>, Failure> {
+    client::call(socket, all_lines(paths)).await
 }
 
-fn path_list(paths: &[String]) -> String {
-    encode(&paths.join(","))
+fn all_lines(paths: &[String]) -> requests::Logs {
+    requests::Logs { paths: paths.to_vec(), n: Some(ALL_LINES), ..requests::Logs::default() }
 }
 
 impl LogQuery {
-    fn filter(&self) -> Result<Filter, ApiError> {
+    fn filter(&self) -> Result<Filter, Failure> {
         let options = Options { since: None, until: None, grep: self.grep.clone() };
-        let filter = Filter::new(&options).map_err(|failure| ApiError {
-            hint: failure.hint,
-            ..ApiError::with_code(
-                failure.code,
-                failure.message.replacen("--grep", "the pattern", 1),
-            )
-        })?;
+        let filter = Filter::new(&options)?;
         let since = self.since.unwrap_or(0);
         let until = self.until.unwrap_or(u64::MAX);
         if since > until {
-            return Err(ApiError::with_code(
-                Code::Usage,
-                "cannot use this time range: it ends before it begins",
-            ));
+            return Err(Failure::usage("cannot use this time range: it ends before it begins"));
         }
         Ok(Filter { since, until, ..filter })
     }
@@ -256,15 +246,14 @@ impl LogQuery {
         &self,
         answers: &'a Answers,
         left_out: &[String],
-    ) -> Result<Vec<Source<'a>>, ApiError> {
+    ) -> Result<Vec<Source<'a>>, Failure> {
         let mut paths = self.paths();
         let is_all = paths.is_empty();
         paths.retain(|path| !left_out.iter().any(|other| other == path));
         let is_unknown =
             |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
         if let Some(path) = paths.iter().find(is_unknown) {
-            let unknown =
-                || ApiError::new(MISSING, format!("cannot find {path}: no daemon runs it"));
+            let unknown = || Failure::usage(format!("cannot find {path}: no daemon runs it"));
             return Err(answers.silent.clone().unwrap_or_else(unknown));
         }
         let source = |endpoint: &'a Endpoint| {
@@ -280,14 +269,12 @@ impl LogQuery {
         &self,
         answers: &Answers,
         stored: Option<Stored>,
-    ) -> Result<Found, ApiError> {
+    ) -> Result<Found, Failure> {
         let filter = self.filter()?;
         let count = self.n.unwrap_or(DEFAULT_LINES);
         if count > MAX_LINES {
             let error = format!("cannot return {count} lines: the limit is {MAX_LINES}");
-            return Err(
-                ApiError::with_code(Code::Usage, error).hint("use `woodward logs` for more")
-            );
+            return Err(Failure::usage(error).hint("use `woodward logs` for more"));
         }
 
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
@@ -297,13 +284,13 @@ impl LogQuery {
         if let Some(silent) = &answers.silent
             && self.path.is_empty()
         {
-            reported.warnings.push(silent.error.clone());
+            reported.warnings.push(silent.message.clone());
         }
         for (endpoint, paths) in &sources {
             match reported.add(&endpoint.socket, paths).await {
                 Ok(()) => {}
                 Err(problem) if sources.len() == 1 => return Err(problem),
-                Err(problem) => reported.warnings.push(problem.error),
+                Err(problem) => reported.warnings.push(problem.message),
             }
         }
         if target::redirection().is_some() {
@@ -320,7 +307,7 @@ impl LogQuery {
         };
 
         let found = spawn_blocking(run).await.map_err(|error| {
-            ApiError::with_code(Code::Failed, format!("cannot search the logs: {error}"))
+            Failure::new(Code::Failed, format!("cannot search the logs: {error}"))
         })??;
         Ok(Found { live, ..found })
     }
@@ -330,7 +317,7 @@ impl LogQuery {
     /// or when the user loses access.
     pub(super) fn stream(
         self,
-        answers: Result<Answers, ApiError>,
+        answers: Result<Answers, Failure>,
         stored: Option<Stored>,
         is_let_in: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Response {
@@ -345,16 +332,16 @@ impl LogQuery {
     async fn serve(
         &self,
         mut page: Sender<Bytes, Infallible>,
-        answers: Result<Answers, ApiError>,
+        answers: Result<Answers, Failure>,
         stored: Option<Stored>,
         is_let_in: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<(), SendError> {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
         let begun = async {
-            let answers = answers.as_ref().map_err(ApiError::clone)?;
+            let answers = answers.as_ref().map_err(Failure::clone)?;
             let found = self.search(answers, stored).await?;
             let sources = self.sources(answers, &[&found.stored[..], &found.removed].concat())?;
-            Ok::<_, ApiError>((found, self.filter()?, sources))
+            Ok::<_, Failure>((found, self.filter()?, sources))
         };
         let (found, filter, sources) = match begun.await {
             Ok(begun) => begun,
@@ -372,12 +359,10 @@ impl LogQuery {
         {
             // The stream begins with the lines in memory, so nothing that arrived during the search
             // is missed.
-            let uri = format!("/v1/logs?path={}&n={ALL_LINES}&follow=true", path_list(&paths));
+            let request = all_lines(&paths).following();
             let socket = endpoint.socket.clone();
             let sender = sender.clone();
-            followers.spawn(boxed(async move {
-                client::follow(Method::GET, &socket, &uri, &sender).await
-            }));
+            followers.spawn(boxed(async move { client::forward(&socket, request, &sender).await }));
         }
 
         let is_wanted = |line: &Line| {

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Response};
 use serde::Deserialize;
@@ -14,13 +15,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::control::client::{self, Endpoint, encode};
-use crate::control::message::ApiError;
 use crate::control::{comes_after, json_lines_response};
 use crate::record::Line;
 use crate::record::analysis::availability::Availability;
 use crate::record::analysis::incidents::Incidents;
 use crate::record::events::fact::FactLine;
 use crate::record::events::steady::steady;
+use crate::util::report::Failure;
 use crate::util::sort::StableSort;
 use crate::util::task::{boxed, spawn};
 
@@ -49,7 +50,7 @@ impl MergedQuery<'_> {
         format!("/v1/{}?{}{more}", self.address, pairs.join("&"))
     }
 
-    async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, ApiError> {
+    async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, Failure> {
         let received: Vec<Value> =
             client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
         // Only events and lines have a timestamp. Other items keep their order.
@@ -87,7 +88,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the merged items of the given daemons.
-    pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, ApiError> {
+    pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, Failure> {
         let mut received = Vec::new();
         for endpoint in there {
             received.push(self.fetch(endpoint, false).await);
@@ -96,7 +97,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the availability figures of all daemons, for a period that spans all of theirs.
-    pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, ApiError> {
+    pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, Failure> {
         let mut received = Vec::new();
         for endpoint in there {
             received.push(
@@ -113,7 +114,7 @@ impl MergedQuery<'_> {
     }
 
     /// Returns the incidents of all daemons. The limit `n` applies to each daemon.
-    pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, ApiError> {
+    pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, Failure> {
         let mut results = Vec::new();
         for endpoint in there {
             results
@@ -128,7 +129,7 @@ impl MergedQuery<'_> {
         &self,
         there: &[Endpoint],
         is_let_in: impl Fn() -> bool + Send + 'static,
-    ) -> Result<axum::response::Response, ApiError> {
+    ) -> Result<axum::response::Response, Failure> {
         let mut received = Vec::new();
         for endpoint in there {
             let answer =
@@ -174,14 +175,14 @@ impl MergedQuery<'_> {
                 text = line + "\n";
             }
         });
-        Ok(response)
+        Ok(response.into_response())
     }
 }
 
 /// Returns the successful results, or the first error if there are none.
 pub(super) fn successes_or_first_error<T>(
-    received: Vec<Result<T, ApiError>>,
-) -> Result<Vec<T>, ApiError> {
+    received: Vec<Result<T, Failure>>,
+) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     let mut refused = None;
     for result in received {

@@ -51,12 +51,4 @@ mod sessions;
 #[cfg(feature = "web")]
 mod streams;
 
-use crate::control::message::ApiError;
-use crate::util::report::Code;
-
-/// Returns whether the daemon answered but does not support the request, as the small build may
-/// not.
-fn is_unsupported(problem: &ApiError) -> bool {
-    let unheard = [Code::NoDaemon, Code::TryAgain, Code::NotPermitted];
-    unheard.iter().all(|code| code.number() != problem.code)
-}
+use crate::control::client::is_unsupported;

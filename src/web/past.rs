@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::control::usage::ChildUsage;
+use crate::control::api::ChildUsage;
 use crate::os::cgroups::usage::Waited;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;

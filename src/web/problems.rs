@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::is_unsupported;
 use crate::control::client::Endpoint;
-use crate::control::message::ApiError;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Report;
 use crate::record::analysis::problems::{OpenProblem, ProblemList, Silence};
+use crate::util::report::Failure;
 use crate::util::sort::StableSort;
 
 /// The open problems of several trees, worst first, and their silences.
@@ -34,9 +34,9 @@ impl AllProblems {
     /// daemon keeps no list.
     pub(super) fn of_daemon(
         endpoint: &Endpoint,
-        response: Result<ProblemList, ApiError>,
+        response: Result<ProblemList, Failure>,
         report: &Report,
-    ) -> Result<AllProblems, ApiError> {
+    ) -> Result<AllProblems, Failure> {
         let first_tree = endpoint.daemon.trees.first().map_or("", String::as_str);
         match response {
             Ok(list) => Ok(AllProblems::of_list(list, first_tree)),

@@ -16,10 +16,10 @@ use super::access::{Refusal, refused};
 use super::accounts::Role;
 use super::merged::{MergedQuery, successes_or_first_error};
 use crate::control::actions;
-use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
-use crate::control::message::{ApiError, Up};
+use crate::control::api::{Up, requests};
+use crate::control::client::{self, Answers, Endpoint, IntoRoute, encode};
 use crate::record::format::is_within;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// An endpoint that the console forwards.
 #[derive(Debug)]
@@ -35,15 +35,14 @@ pub struct Route {
 
 impl Route {
     /// Refuses parameters that the route does not allow.
-    pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), ApiError> {
+    pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), Failure> {
         match params
             .iter()
             .find(|(name, _)| name != "tree" && !self.params.contains(&name.as_str()))
         {
-            Some((name, _)) => Err(ApiError::with_code(
-                Code::Usage,
-                format!("cannot handle the request: unknown `{name}=` in the query"),
-            )),
+            Some((name, _)) => Err(Failure::usage(format!(
+                "cannot handle the request: unknown `{name}=` in the query"
+            ))),
             None => Ok(()),
         }
     }
@@ -139,7 +138,7 @@ pub async fn relay(
     Answers { endpoints, silent }: &Answers,
     visitor: &str,
     is_let_in: impl Fn() -> bool + Send + 'static,
-) -> Result<Response, ApiError> {
+) -> Result<Response, Failure> {
     let (tree, mut params): (Vec<_>, Vec<_>) =
         query.into_iter().partition(|(name, _)| name == "tree");
     route.check(&params)?;
@@ -153,7 +152,7 @@ pub async fn relay(
         let trees: Vec<&str> =
             daemons().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(ApiError::with_code(Code::Usage, error).hint(format!(
+        return Err(Failure::usage(error).hint(format!(
             "name the tree, as in {address}?tree={}",
             trees.first().unwrap_or(&"")
         )));
@@ -165,10 +164,7 @@ pub async fn relay(
     {
         // Do not fall back to another daemon, which would apply different files.
         let unknown = || {
-            ApiError::new(
-                MISSING,
-                format!("cannot find the tree {tree}: no daemon on this host runs it"),
-            )
+            Failure::usage(format!("cannot find the tree {tree}: no daemon on this host runs it"))
         };
         return Err(silent
             .clone()
@@ -218,14 +214,11 @@ async fn forward_to_first(
     method: &Method,
     uri: &str,
     there: &[Endpoint],
-    away: Option<ApiError>,
-) -> Result<Response, ApiError> {
+    away: Option<Failure>,
+) -> Result<Response, Failure> {
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away.unwrap_or_else(|| {
-        ApiError::with_code(
-            Code::Usage,
-            "cannot handle the request: no daemon provides this resource",
-        )
+        Failure::usage("cannot handle the request: no daemon provides this resource")
     });
     for endpoint in there {
         match client::open(method.clone(), &endpoint.socket, uri).await {
@@ -241,8 +234,10 @@ async fn forward_to_first(
                 });
             }
             // This daemon is not in a cluster or does not have the path, but another may.
-            Err(problem) if problem.code == MISSING && last.code == MISSING => last = problem,
-            Err(problem) if problem.code == MISSING => {}
+            Err(problem) if problem.code == Code::Usage && last.code == Code::Usage => {
+                last = problem
+            }
+            Err(problem) if problem.code == Code::Usage => {}
             Err(problem) => return Err(problem),
         }
     }
@@ -254,8 +249,8 @@ async fn forward_to_first(
 async fn query_all(
     question: MergedQuery<'_>,
     there: &[Endpoint],
-    mut away: Option<ApiError>,
-) -> Result<Response, ApiError> {
+    mut away: Option<Failure>,
+) -> Result<Response, Failure> {
     if there.is_empty()
         && let Some(away) = &away
     {
@@ -270,7 +265,7 @@ async fn query_all(
 
     let mut all = Up { up: true, missing: Vec::new() };
     for endpoint in there {
-        match client::ask::<Up>(Method::GET, &endpoint.socket, "/v1/up").await {
+        match client::call(&endpoint.socket, requests::Up::default()).await {
             Ok(own) => {
                 all.up &= own.up;
                 all.missing.extend(own.missing);
@@ -305,13 +300,18 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
     let (there, away) = client::hear(&daemons).await;
     for endpoint in &there {
         let trees = &endpoint.daemon.trees;
-        let (forecasts, problem) = match dry_run(endpoint).await {
+        let (forecasts, mut problem) = match dry_run(endpoint).await {
             Ok(steps) => (steps, None),
             Err(problem) => (Vec::new(), Some(strip_source_lines(problem))),
         };
-        // The preview is still of use without the revisions.
-        let revisions: Vec<Value> =
-            client::ask(Method::GET, &endpoint.socket, "/v1/revisions").await.unwrap_or_default();
+        let listed = client::call(&endpoint.socket, requests::Revisions::default().read_as()).await;
+        let revisions: Vec<Value> = match client::if_supported(listed) {
+            Ok(revisions) => revisions.unwrap_or_default(),
+            Err(failed) => {
+                problem.get_or_insert(failed);
+                Vec::new()
+            }
+        };
         all.push(
             json!({ "trees": trees, "forecasts": forecasts, "problem": problem, "revisions": revisions }),
         );
@@ -322,12 +322,11 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
     Value::Array(all)
 }
 
-async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, ApiError> {
+async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Failure> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(64);
     // The future owns the sender, so the channel closes when it finishes.
-    let read = async move {
-        client::follow(Method::POST, &endpoint.socket, "/v1/apply?dry_run=true", &sender).await
-    };
+    let read =
+        async move { client::forward(&endpoint.socket, requests::Apply::preview(), &sender).await };
     let collect = async {
         let mut steps = Vec::new();
         while let Some(line) = lines.recv().await {
@@ -347,18 +346,18 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, ApiError> {
 
 /// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for
 /// a login.
-pub fn error_response(problem: ApiError) -> Refusal {
+pub fn error_response(problem: Failure) -> Refusal {
     let status = match problem.code {
-        64 => StatusCode::BAD_REQUEST,
-        69 | 75 => StatusCode::SERVICE_UNAVAILABLE,
-        77 => StatusCode::FORBIDDEN,
+        Code::Usage => StatusCode::BAD_REQUEST,
+        Code::NoDaemon | Code::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
+        Code::NotPermitted => StatusCode::FORBIDDEN,
         _ => StatusCode::UNPROCESSABLE_ENTITY,
     };
     refused(status, strip_source_lines(problem))
 }
 
-fn strip_source_lines(problem: ApiError) -> ApiError {
-    ApiError { error: without_source_lines(&problem.error), ..problem }
+fn strip_source_lines(problem: Failure) -> Failure {
+    Failure { message: without_source_lines(&problem.message), ..problem }
 }
 
 /// Strips the error of a command that fails after its response has begun.

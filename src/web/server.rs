@@ -31,11 +31,10 @@ use super::live::Live;
 use super::logs::LogQuery;
 use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
-use crate::control::client::{Answers, MISSING};
-use crate::control::message::ApiError;
+use crate::control::client::Answers;
 use crate::net::server::serve_client;
 use crate::record::analysis::condition::Report;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::task::{spawn, spawn_blocking};
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no
@@ -144,11 +143,9 @@ async fn require_login(
         } else {
             (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started")
         };
-        let problem = ApiError::with_code(
-            Code::NotPermitted,
-            "cannot handle the request: you are not logged in",
-        )
-        .hint(hint);
+        let problem =
+            Failure::new(Code::NotPermitted, "cannot handle the request: you are not logged in")
+                .hint(hint);
         return refused(status, problem).into_response();
     };
     request.extensions_mut().insert(visitor);
@@ -166,8 +163,7 @@ async fn adapt_stream(
     let method = request.method().clone();
     let is_polled = request.headers().contains_key(POLL_HEADER);
     if is_polled && !console.polled.has_room(&visitor.name) {
-        let problem =
-            ApiError::with_code(Code::TryAgain, "cannot open another stream: too many are open");
+        let problem = Failure::new(Code::TryAgain, "cannot open another stream: too many are open");
         return relay::error_response(problem.hint("close some windows of the console"))
             .into_response();
     }
@@ -208,10 +204,7 @@ async fn end_polling(
 
 async fn not_found(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
-    refused(
-        StatusCode::NOT_FOUND,
-        ApiError::with_code(Code::Usage, error).hint("try /, /metrics or /v1/status"),
-    )
+    refused(StatusCode::NOT_FOUND, Failure::usage(error).hint("try /, /metrics or /v1/status"))
 }
 
 async fn index(headers: HeaderMap) -> Response {
@@ -276,7 +269,7 @@ async fn logs(
     // A history makes up for a missing daemon.
     let answers = match answers {
         Err(problem) if stored.is_some() => {
-            let silent = Some(problem).filter(|problem| problem.code != Code::NoDaemon.number());
+            let silent = Some(problem).filter(|problem| problem.code != Code::NoDaemon);
             Ok(Answers { endpoints: Vec::new(), silent })
         }
         answers => answers,
@@ -331,12 +324,9 @@ async fn forward_to_daemon(
     headers: HeaderMap,
 ) -> HandlerResult {
     let Some(route) = relay::route(&method, &address) else {
-        let problem = ApiError::new(
-            MISSING,
-            format!(
-                "cannot serve {method} /v1/{address}: the web console does not offer this endpoint"
-            ),
-        );
+        let problem = Failure::usage(format!(
+            "cannot serve {method} /v1/{address}: the web console does not offer this endpoint"
+        ));
         let hint = "use the command line or the daemon's socket";
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));
     };
@@ -370,7 +360,7 @@ async fn forward_to_daemon(
     let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
     let live = serde_json::from_slice(&body).map_err(|error| {
         let message = format!("cannot read the response of the daemon: {error}");
-        relay::error_response(ApiError::with_code(Code::TryAgain, message))
+        relay::error_response(Failure::new(Code::TryAgain, message))
     })?;
     Ok(Json(history::merge(live, recorded)).into_response())
 }
@@ -379,10 +369,10 @@ async fn forward_to_daemon(
 /// trees.
 async fn ask_history(
     live: &Live,
-    answers: &Result<Answers, ApiError>,
+    answers: &Result<Answers, Failure>,
     address: &str,
     query: &[(String, String)],
-) -> Result<Option<serde_json::Value>, ApiError> {
+) -> Result<Option<serde_json::Value>, Failure> {
     let value = |wanted: &str| {
         query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     };
@@ -400,9 +390,7 @@ async fn ask_history(
     let query = query.to_vec();
     let answer = spawn_blocking(move || stored.answer(&address, &query)).await;
     answer
-        .map_err(|error| {
-            ApiError::with_code(Code::Failed, format!("cannot read the history: {error}"))
-        })?
+        .map_err(|error| Failure::new(Code::Failed, format!("cannot read the history: {error}")))?
         .map(Some)
 }
 

@@ -158,7 +158,7 @@ fn a_change_is_sent_once_and_on_a_new_connection() {
     let requests = mock_daemon(&bed.socket(), 1);
     let client = client_at(&bed.socket());
     let problem = client.post::<Value>(&client.endpoints()[0], "/crash").expect_err("no response");
-    assert!(problem.error.starts_with("lost the connection"), "{problem:?}");
+    assert!(problem.message.starts_with("lost the connection"), "{problem:?}");
     assert_eq!(Vec::from_iter(requests.try_iter()), ["0: GET /v1", "1: POST /crash"]);
 }
 

@@ -30,28 +30,26 @@ after   = ["web"]
 command = ["sleep", "1000"]
 "#;
 
-/// Returns the router's endpoints and methods, in the notation of the OpenAPI description.
+/// Returns the daemon's endpoints and methods, in the notation of the OpenAPI description.
 fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
-    let source = fs::read_to_string(repository("src/control/server/router.rs"))
-        .expect("the router is there");
     let mut routes = BTreeSet::new();
-    for line in source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")) {
-        let (address, handlers) = line.split_once("\", ").expect("an address and its handlers");
-        for method in
-            ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}(")))
-        {
-            if address == "/v1/{verb}" {
-                // The daemon lists its commands in the hint for an unknown one.
-                let (_, answer) = request(bed, "POST", "/v1/nonsense?path=web");
-                let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
-                let verbs = answer["hint"].as_str().expect("a hint").split(", ");
-                routes.extend(verbs.map(|verb| (format!("/v1/{verb}"), method.to_owned())));
-            } else {
-                routes.insert((address.replace("{*", "{"), method.to_owned()));
-            }
+    for (address, method) in woodward::internal::control::routes() {
+        let method = method.to_lowercase();
+        if address == "/v1/{verb}" {
+            let verbs = known_verbs(bed, "/v1/nonsense?path=web");
+            routes.extend(verbs.iter().map(|verb| (format!("/v1/{verb}"), method.clone())));
+        } else {
+            routes.insert((address.replace("{*", "{"), method));
         }
     }
     routes
+}
+
+/// Returns the commands that the daemon lists in its hint for the unknown one in `address`.
+fn known_verbs(bed: &Bed, address: &str) -> Vec<String> {
+    let (_, answer) = request(bed, "POST", address);
+    let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
+    answer["hint"].as_str().expect("a hint").split(", ").map(str::to_owned).collect()
 }
 
 #[test]
@@ -69,7 +67,10 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
     let operations = description.operations();
     let described: BTreeSet<_> =
         operations.iter().map(|(address, method, _)| (address.clone(), method.clone())).collect();
-    assert_eq!(described, routes(&bed), "left: docs/openapi.json, right: the router");
+    assert_eq!(described, routes(&bed), "left: docs/openapi.json, right: the daemon");
+    let cluster_command = &description.0["paths"]["/v1/cluster/{verb}"]["post"];
+    let verbs = known_verbs(&bed, "/v1/cluster/nonsense");
+    assert_eq!(cluster_command["parameters"][0]["schema"]["enum"], serde_json::json!(verbs));
 
     for (address, method, operation) in &operations {
         let address = description.example_url(address, operation, method == "post");
@@ -116,17 +117,6 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         description.check(&bed, "post", asked, operation, false);
     }
     assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
-}
-
-#[test]
-fn the_cluster_commands_are_documented() {
-    let source = fs::read_to_string(repository("src/control/cluster/mod.rs")).expect("it is there");
-    let verbs = source.split_once("const COMMANDS").and_then(|(_, rest)| rest.split('"').nth(1));
-    let verbs: Vec<&str> = verbs.expect("the list of commands").split(", ").collect();
-    let description = OpenApi::read();
-    let described =
-        &description.0["paths"]["/v1/cluster/{verb}"]["post"]["parameters"][0]["schema"]["enum"];
-    assert_eq!(*described, serde_json::json!(verbs));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use clap::{Arg, Command};
 use clap_complete::Shell;
 
 use crate::cli::docs::help;
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::target::Target;
 use crate::util::report::{self, Code};
 
@@ -195,8 +195,10 @@ fn running_paths(target: Target) -> Vec<String> {
     // If the thread cannot start or finds no daemon, the channel closes and nothing is offered.
     let _query = thread::Builder::new().spawn(move || {
         let Ok(client) = target.client() else { return };
-        let answers =
-            client.endpoints().iter().filter_map(|at| client.call(at, routes::rows("")).ok());
+        let answers = client
+            .endpoints()
+            .iter()
+            .filter_map(|at| client.call(at, requests::Status::rows("")).ok());
         let _ = sender.send(answers.flatten().map(|row| row.path).collect::<Vec<_>>());
     });
     receiver.recv_timeout(QUERY_TIMEOUT).unwrap_or_default()

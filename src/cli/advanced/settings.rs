@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::ApiError;
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::daemon::alerts;
 use crate::daemon::trees::{cannot_read_settings, variable};
@@ -108,8 +108,8 @@ fn settings_of_daemon(
     client: &Client,
     endpoint: &Endpoint,
     here: &Loaded,
-) -> Result<DaemonSettings, ApiError> {
-    let all = client.call(endpoint, routes::settings())?;
+) -> Result<DaemonSettings, Failure> {
+    let all = client.call(endpoint, requests::Settings)?;
     let line = |setting: Setting| {
         // A value from `--set` overrides the files and the environment, so it is not compared with
         // them.

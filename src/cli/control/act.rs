@@ -10,8 +10,9 @@ use nix::sys::signal::{SigSet, Signal};
 use super::selection::{Selection, is_pattern};
 use super::sequence::in_optional_order;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{ApiError, Step};
+use crate::control::api::requests::{ChildCommand, Operation, Requester};
+use crate::control::api::{Command, Forecast, Impact, Step, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::ChildPath;
@@ -19,11 +20,11 @@ use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::State;
 use crate::record::work::WorkAtRisk;
-use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::apply::{PathForecast, What};
 use crate::runtime::verdict::waiting::describe;
 use crate::tools::operations::own_wait;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::ui::progress::{ProgressPrinter, is_about_busy};
+use crate::ui::progress::{Activity, ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::{list_first, shell_quote};
@@ -51,28 +52,16 @@ pub struct RequestArgs {
 
 /// A command to run on one or more children.
 pub struct ChildRequest<'a> {
-    /// The command: `start`, `stop`, `restart`, `hold`, `release`, `signal` or `reload`.
-    pub command: &'static str,
+    /// The command with its own options, and without a path.
+    pub command: ChildCommand,
     /// The children to act on.
     pub selection: &'a Selection,
-    /// Additional query parameters, as names and values.
-    pub query: Vec<(String, String)>,
 }
 
-/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag
-/// that it does not know.
-pub fn flags<const N: usize>(flags: [(&str, bool); N]) -> Vec<(String, String)> {
-    flags
-        .into_iter()
-        .filter(|(_, is_set)| *is_set)
-        .map(|(name, _)| (name.to_owned(), "true".to_owned()))
-        .collect()
-}
-
-/// Converts the value of `start --arg` to a query parameter.
+/// Parses the value of `start --arg`.
 pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
     }
 }
@@ -105,28 +94,26 @@ fn locate_here<'c>(
     client: &'c Client,
     request: &ChildRequest<'_>,
 ) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
-    let found = request.selection.locate(client, request.command)?;
+    let command = request.command.command;
+    let found = request.selection.locate(client, command)?;
     // Starting a whole group is a request to the cluster, which any of its nodes can make.
     let is_local =
-        |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
+        |path: &&str| !request.selection.all && (command != Command::Start || path.contains('/'));
     let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();
-    refuse_on_standby(client, &paths, |path| {
-        format!("cannot {} {path} on this node", request.command)
-    })?;
-    if request.command == "stop" && !request.selection.all {
+    refuse_on_standby(client, &paths, |path| format!("cannot {command} {path} on this node"))?;
+    if command == Command::Stop && !request.selection.all {
         for (endpoint, path) in &found {
             check_group_stop(client, endpoint, path)?;
         }
     }
 
-    Ok(in_optional_order(client, request.command, found))
+    in_optional_order(client, command, found)
 }
 
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
-    let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
+    let ChildCommand { command, only: is_only, now, .. } = request.command;
+    let _wait = WaitMonitor::start(&format!("preview the {command}"), &args.timeout);
     let client = args.target.client()?;
-    let has_flag = |flag: &str| request.query.iter().any(|(name, _)| name == flag);
-    let is_only = has_flag("only");
 
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
@@ -135,48 +122,43 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             continue;
         }
 
-        if let Some(problem) = refusal(&client, endpoint, request, &path) {
-            let failure = Failure::from(problem.clone());
+        if let Some(problem) = refusal(&client, endpoint, &request.command, &path)? {
             if args.json {
-                let outcome = Step::outcome(path, Some(problem));
+                let outcome = Step::outcome(path, Some(problem.clone()));
                 report::print(&format!("{}\n", serde_json::json!(outcome)));
             }
-            failure.report();
+            problem.report();
             if worst == Code::Done {
-                worst = failure.code;
+                worst = problem.code;
             }
             continue;
         }
 
-        let child = client.call(endpoint, routes::show(&path))?;
-        let goes_along = match request.command {
-            "restart" if is_only => followers(&client, endpoint, &path, "/restart/with_only"),
-            "restart" => child.goes_along,
-            "stop" => followers(&client, endpoint, &path, "/stop/siblings"),
-            _ => Vec::new(),
+        let child = client.call(endpoint, requests::Show::of(&path))?;
+        let impact = client.call_if_supported(endpoint, requests::Impact::of(&path))?;
+        // The small build does not report the impact.
+        let Impact { stop, restart, .. } = impact.unwrap_or_default();
+        let (goes_along, work_at_risk) = match command {
+            Command::Restart if is_only => (restart.with_only, restart.work_with_only),
+            Command::Restart => (child.goes_along, restart.work),
+            _ => (stop.siblings, stop.work),
         };
-        let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
-        if request.command == "restart" {
+        let stays_up = if command == Command::Stop { child.stays_up } else { Vec::new() };
+        if command == Command::Restart {
             restarted.extend(goes_along.iter().cloned());
         }
 
         let rows = client.status(endpoint, ChildPath::new(&path).tree())?.rows;
-        let mut dropped = match request.command {
-            "restart" => followers(&client, endpoint, &path, "/restart/stops"),
-            _ => Vec::new(),
-        };
+        let mut dropped = if command == Command::Restart { restart.stops } else { Vec::new() };
         if is_only && !dropped.is_empty() {
             // Such a restart interrupts the same services as a stop.
-            let interrupted =
-                HashSet::<String>::from_iter(followers(&client, endpoint, &path, "/stop/stops"));
+            let interrupted = HashSet::<String>::from_iter(stop.stops);
             dropped.retain(|service| interrupted.contains(service));
         }
         let stops = goes_along.iter().chain(&dropped).chain([&path]).map(String::as_str).collect();
-        let mut work = WorkAtRisk::find(&rows, &stops, !has_flag("now"));
-        if !has_flag("now") {
-            let field = if is_only { "work_with_only" } else { "work" };
-            let list = format!("/{}/{field}/awaited", request.command);
-            work.add_awaited(followers(&client, endpoint, &path, &list));
+        let mut work = WorkAtRisk::find(&rows, &stops, !now);
+        if !now {
+            work.add_awaited(work_at_risk.awaited);
         }
 
         if args.json {
@@ -192,12 +174,12 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             continue;
         }
 
-        let mut text = format!("would {} {path}\n", request.command);
+        let mut text = format!("would {command} {path}\n");
         for row in child.rows.iter().filter(|row| row.path != path || row.state != State::Up) {
             text += &format!("  now: {}\n", describe(row));
         }
         if !goes_along.is_empty() {
-            text += &format!("  would also {}: {}\n", request.command, goes_along.join(", "));
+            text += &format!("  would also {command}: {}\n", goes_along.join(", "));
         }
         if !dropped.is_empty() {
             text += &format!("  would stop and not start again: {}\n", dropped.join(", "));
@@ -205,13 +187,13 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
 
-            let drained = followers(&client, endpoint, &path, "/stop/stays_drained");
-            if !drained.is_empty() && !has_flag("now") {
+            let drained = stop.stays_drained;
+            if !drained.is_empty() && !now {
                 text +=
                     &format!("  would keep drained until it is up again: {}\n", drained.join(", "));
             }
         }
-        if request.command == "stop"
+        if command == Command::Stop
             && rows.iter().any(|row| row.path == path && row.schedule().is_some())
         {
             text += "  would suspend its schedule\n";
@@ -223,32 +205,38 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     Ok(worst)
 }
 
-/// Returns why the daemon would refuse the request for `path`. An earlier daemon does not report
-/// that.
+/// Returns why the daemon would refuse `command` for `path`.
 fn refusal(
     client: &Client,
     endpoint: &Endpoint,
-    request: &ChildRequest<'_>,
+    command: &ChildCommand,
     path: &str,
-) -> Option<ApiError> {
-    let query: Vec<_> = request.query.iter().filter(|(name, _)| name != "now").cloned().collect();
-    let mut response =
-        client.call(endpoint, routes::refusal(request.command, path).with_all("", &query)).ok()?;
-    serde_json::from_value(response.get_mut("problem")?.take()).ok()
+) -> Result<Option<Failure>, Failure> {
+    let request = requests::Refusal { of: command.for_path(path) };
+    Ok(client.call_if_supported(endpoint, request)?.and_then(|prediction| prediction.problem))
 }
 
-/// Returns a list of paths from the impact of `path`. It is empty if the daemon does not
-/// report it.
-fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Vec<String> {
-    let impact = client.call(endpoint, routes::impact(path)).ok();
-    let list = impact.and_then(|impact| serde_json::from_value(impact.pointer(list)?.clone()).ok());
-    list.unwrap_or_default()
+/// Returns the replicas that must keep running after the restart of `path` has failed.
+fn replicas_at_risk(
+    client: &Client,
+    endpoint: &Endpoint,
+    restart: &ChildCommand,
+    path: &str,
+) -> Result<Vec<String>, Failure> {
+    // A refused request says nothing about the replicas.
+    if refusal(client, endpoint, restart, path)?.is_some() {
+        return Ok(Vec::new());
+    }
+
+    let impact = client.call_if_supported(endpoint, requests::Impact::of(path))?;
+    Ok(impact.map(|impact| impact.restart.replicas).unwrap_or_default())
 }
 
 pub(in crate::cli) fn send_all(
     args: &RequestArgs,
     request: &ChildRequest<'_>,
 ) -> Result<Code, Failure> {
+    let command = request.command.command;
     let subject = if request.selection.all {
         "all trees".to_owned()
     } else {
@@ -262,7 +250,7 @@ pub(in crate::cli) fn send_all(
     if is_series {
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
-    let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);
+    let wait = WaitMonitor::start(&format!("{command} {subject}"), &args.timeout);
     let client = args.target.client()?;
 
     // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
@@ -271,7 +259,7 @@ pub(in crate::cli) fn send_all(
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.
-    let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, ApiError>> = HashMap::new();
+    let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Failure>> = HashMap::new();
 
     let mut unsaved_stops = Vec::new();
     // A restart would probably make the running replicas of a failed service fail too.
@@ -281,16 +269,12 @@ pub(in crate::cli) fn send_all(
     let located = locate_here(&client, request)?;
     for (at, (endpoint, path)) in located.iter().cloned().enumerate() {
         if is_series {
-            own_wait::report_at_interrupt(describe_rest(
-                request.command,
-                &path,
-                &located[at + 1..],
-            ));
+            own_wait::report_at_interrupt(describe_rest(command, &path, &located[at + 1..]));
         }
 
         // Skip a child that was already restarted together with an earlier path.
         let mut above = ChildPath::new(&path).with_ancestors();
-        if request.command == "restart" && above.any(|path| restarted.contains(path)) {
+        if command == Command::Restart && above.any(|path| restarted.contains(path)) {
             continue;
         }
         if protected.contains(&path) {
@@ -301,20 +285,22 @@ pub(in crate::cli) fn send_all(
         let (along, ended) = send_one(args, request, &client, endpoint, &path, &wait)?;
         restarted.extend(along);
 
-        // A refused request says nothing about the replicas.
-        if request.command == "restart"
+        if command == Command::Restart
             && at + 1 < located.len()
-            && ended.as_ref().is_err_and(|failure| failure.code == Code::Failed)
-            && refusal(&client, endpoint, request, &path).is_none()
+            && let Err(failure) = &ended
+            && failure.code == Code::Failed
         {
-            protected.extend(followers(&client, endpoint, &path, "/restart/replicas"));
+            match replicas_at_risk(&client, endpoint, &request.command, &path) {
+                Ok(replicas) => protected.extend(replicas),
+                // Going on could take all replicas down.
+                Err(problem) => {
+                    failure.report();
+                    return Err(problem);
+                }
+            }
         }
 
-        if ended.is_ok()
-            && ["start", "restart"].contains(&request.command)
-            && !args.no_wait
-            && !args.json
-        {
+        if ended.is_ok() && command.starts() && !args.no_wait && !args.json {
             let forecasts = forecasts
                 .entry(&endpoint.socket)
                 .or_insert_with(|| preview_apply(&client, endpoint));
@@ -329,10 +315,10 @@ pub(in crate::cli) fn send_all(
         }
 
         if ended.is_ok()
-            && request.command == "stop"
+            && command == Command::Stop
             && !args.json
             && is_undone_by_boot(&client, endpoint, &path)
-            && can_save_stop(&client, endpoint, request, &path)
+            && can_save_stop(&client, endpoint, &path)
         {
             unsaved_stops.push(path.clone());
         }
@@ -340,7 +326,7 @@ pub(in crate::cli) fn send_all(
         match ended {
             Ok(()) => succeeded = true,
             Err(failure)
-                if request.command == "reload"
+                if command == Command::Reload
                     && request.selection.all
                     && failure.code == Code::Usage =>
             {
@@ -363,8 +349,8 @@ pub(in crate::cli) fn send_all(
         suggest_saving(&unsaved_stops);
     }
 
-    let is_open_ended = request.query.iter().all(|(name, _)| name != "for");
-    if request.command == "hold" && is_open_ended && succeeded && !args.json {
+    let is_open_ended = request.command.lasts.is_none();
+    if command == Command::Hold && is_open_ended && succeeded && !args.json {
         report::print("hint: the hold lasts until woodward release, or until a reboot\n");
     }
 
@@ -385,7 +371,7 @@ fn suggest_saving(stopped: &[String]) {
 /// Reports the replicas that were not restarted because another one had failed.
 fn report_left_running(paths: &[String], json: bool) {
     let problem = |names: &str| {
-        ApiError::with_code(
+        Failure::new(
             Code::Failed,
             format!("left {names} running, because the restart of another replica failed"),
         )
@@ -401,11 +387,11 @@ fn report_left_running(paths: &[String], json: bool) {
     }
 
     let names = list_first(paths, MAX_NAMED);
-    Failure::from(problem(&names)).report();
+    problem(&names).report();
 }
 
 /// Describes what an interrupt leaves undone while the request for `path` is under way.
-fn describe_rest(command: &str, path: &str, rest: &[(&Endpoint, String)]) -> String {
+fn describe_rest(command: Command, path: &str, rest: &[(&Endpoint, String)]) -> String {
     let mut text = format!("interrupted; the {command} of {path} goes on");
     if !rest.is_empty() {
         let paths: Vec<&str> = rest.iter().map(|(_, path)| path.as_str()).collect();
@@ -416,30 +402,21 @@ fn describe_rest(command: &str, path: &str, rest: &[(&Endpoint, String)]) -> Str
 
 /// Returns whether the next boot would start a child that has just been stopped.
 fn is_undone_by_boot(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
-    let rows = client.status(endpoint, path).unwrap_or_default().rows;
+    // The daemon exits with its last tree, and then there is nothing to suggest.
+    let Ok(status) = client.status(endpoint, path) else { return false };
     let is_unsaved =
         |row: &ChildState| matches!(row.cause(), Some(Cause::Stopped { saved: false, .. }));
 
     cfg!(feature = "full")
         && !path.contains('#')
-        && rows.first().is_some_and(|row| is_unsaved(row) && !row.manual)
+        && status.rows.first().is_some_and(|row| is_unsaved(row) && !row.manual)
 }
 
 /// Returns whether the daemon would accept the same stop with `--save`. It refuses that for a job,
 /// for example.
-fn can_save_stop(
-    client: &Client,
-    endpoint: &Endpoint,
-    stop: &ChildRequest<'_>,
-    path: &str,
-) -> bool {
-    let saved = ChildRequest {
-        command: stop.command,
-        selection: stop.selection,
-        query: flags([("save", true)]),
-    };
-
-    refusal(client, endpoint, &saved, path).is_none()
+fn can_save_stop(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
+    let saved = ChildCommand { save: true, ..ChildCommand::new(Command::Stop) };
+    matches!(refusal(client, endpoint, &saved, path), Ok(None))
 }
 
 /// Sends the request for one path. Returns the other children that it restarts, and the outcome.
@@ -453,15 +430,20 @@ fn send_one(
 ) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
     wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned()]);
 
-    let route = routes::command(request.command, path)
-        .with_all("", &request.query)
-        .optional("text", args.message.as_ref())
-        .flag("no_wait", args.no_wait);
+    let operation = Operation::Command(ChildCommand {
+        no_wait: args.no_wait,
+        requester: Requester::with_reason(args.message.as_deref()),
+        ..request.command.for_path(path)
+    });
 
-    let mut printer =
-        ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
+    let mut printer = ProgressPrinter::new(
+        Activity::Command(request.command.command),
+        path,
+        !args.no_wait,
+        Style::for_stdout(),
+    );
     let mut along = Vec::new();
-    let streamed = own_wait::stream(client, endpoint, route, |text, step| {
+    let streamed = own_wait::stream(client, endpoint, operation, |text, step| {
         wait.note(&step);
         let printed = printer.step(&step, clock::wall());
         report::print(&if args.json { format!("{text}\n") } else { printed });
@@ -488,8 +470,8 @@ fn send_one(
 }
 
 /// Asks the daemon what applying its tree files would change now.
-fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, ApiError> {
-    let steps = client.steps(endpoint, routes::apply().flag("dry_run", true))?;
+fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Failure> {
+    let steps = client.steps(endpoint, requests::Apply::preview())?;
     let forecast = |step| if let Step::Forecast(forecast) = step { Some(forecast) } else { None };
     Ok(steps.into_iter().filter_map(forecast).collect())
 }
@@ -498,13 +480,13 @@ fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, 
 /// restart uses the applied configuration, not the file. `is_known` returns whether the running
 /// tree has a path.
 fn unapplied_changes_hint(
-    forecasts: &Result<Vec<Forecast>, ApiError>,
+    forecasts: &Result<Vec<Forecast>, Failure>,
     path: &str,
     is_known: &dyn Fn(&str) -> bool,
 ) -> Option<String> {
     let tree = ChildPath::new(path).tree();
     let forecasts = match forecasts {
-        Err(problem) if problem.code == Code::Config.number() => {
+        Err(problem) if problem.code == Code::Config => {
             return Some(
                 "the tree file now has errors; list them with woodward apply --dry-run".to_owned(),
             );

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 use crate::util::values::quantities;
 
 /// Suspend automatic restarts until `release`
@@ -21,9 +23,6 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let mut query = Vec::new();
-    if let Some(time) = args.time {
-        query.push(("for".to_owned(), format!("{}ms", time.as_millis())));
-    }
-    send_request(&args.request, &ChildRequest { command: "hold", selection: &args.who, query })
+    let command = ChildCommand { lasts: args.time, ..ChildCommand::new(Command::Hold) };
+    send_request(&args.request, &ChildRequest { command, selection: &args.who })
 }

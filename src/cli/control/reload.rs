@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 
 /// Tell running services to reload their configuration
 #[derive(clap::Args)]
@@ -18,6 +20,6 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     send_request(
         &args.request,
-        &ChildRequest { command: "reload", selection: &args.who, query: Vec::new() },
+        &ChildRequest { command: ChildCommand::new(Command::Reload), selection: &args.who },
     )
 }

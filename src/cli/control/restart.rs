@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
+use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 
 /// Restart services; does not count toward the restart limit
 ///
@@ -31,8 +33,9 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let query = flags([("only", args.only), ("now", args.now)]);
-    let request = ChildRequest { command: "restart", selection: &args.who, query };
+    let command =
+        ChildCommand { only: args.only, now: args.now, ..ChildCommand::new(Command::Restart) };
+    let request = ChildRequest { command, selection: &args.who };
     if args.dry_run {
         preview(&args.request, &request)
     } else {

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use glob::{MatchOptions, Pattern};
 
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::ApiError;
+use crate::control::api::{Command, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
 use crate::record::state::ChildState;
@@ -59,7 +59,7 @@ impl Selection {
     pub fn locate<'c>(
         &self,
         client: &'c Client,
-        command: &str,
+        command: Command,
     ) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
         Ok(self.find(client, Some(command))?)
     }
@@ -68,7 +68,7 @@ impl Selection {
     pub(in crate::cli) fn find<'c>(
         &self,
         client: &'c Client,
-        command: Option<&str>,
+        command: Option<Command>,
     ) -> Result<Vec<(&'c Endpoint, String)>, LocateError> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
@@ -85,11 +85,10 @@ impl Selection {
             if !is_pattern(asked) {
                 let located = client.locate_to_change(asked);
                 found.push(located.map_err(|problem| {
-                    let is_missing =
-                        problem.code == Code::Usage.number() && problem.paths.is_empty();
+                    let is_missing = problem.code == Code::Usage && problem.paths.is_empty();
                     let means_all = is_missing && asked == "all";
                     let problem = match command {
-                        Some("signal") if means_all => {
+                        Some(Command::Signal) if means_all => {
                             problem.hint("use a pattern: woodward signal 'web*' SIGNAL")
                         }
                         Some(command) if means_all => {
@@ -110,8 +109,8 @@ impl Selection {
             let before = found.len();
             for endpoint in client.endpoints() {
                 let rows = client
-                    .call(endpoint, routes::rows(""))
-                    .map_err(|it| LocateError::Other(it.into()))?;
+                    .call(endpoint, requests::Status::rows(""))
+                    .map_err(LocateError::Other)?;
                 let paths = rows.iter().map(|row| row.path.as_str());
                 found.extend(
                     matching(asked, paths)
@@ -144,18 +143,16 @@ impl Selection {
 
 /// Replaces the hint for a missing path with a pattern, if several services have that name and a
 /// number.
-pub(in crate::cli) fn suggest_replicas(
-    client: &Client,
-    asked: &str,
-    problem: ApiError,
-) -> ApiError {
-    if problem.code != Code::Usage.number() || !problem.paths.is_empty() {
+pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Failure) -> Failure {
+    if problem.code != Code::Usage || !problem.paths.is_empty() {
         return problem;
     }
 
     let mut rows: Vec<ChildState> = Vec::new();
     for endpoint in client.endpoints() {
-        rows.extend(client.call(endpoint, routes::rows("")).unwrap_or_default());
+        // Without all paths, the original hint is the better one.
+        let Ok(own) = client.call(endpoint, requests::Status::rows("")) else { return problem };
+        rows.extend(own);
     }
     let pattern = format!("{asked}*");
     let found = matching(&pattern, rows.iter().map(|row| row.path.as_str())).unwrap_or_default();

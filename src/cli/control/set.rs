@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::cli::deploy::cluster::{explain_not_found, is_in_failover_group};
 use crate::cli::running::apply::{Output, send_and_follow};
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::target::Target;
 use crate::daemon::trees::variable;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
@@ -52,12 +52,15 @@ fn set(args: &Args) -> Result<Code, Failure> {
     let located = client.locate_to_change(&args.path);
     let (endpoint, path) =
         located.map_err(|problem| explain_not_found(&client, &args.path, problem))?;
-    let route = routes::set(&path, &args.values)
-        .flag("save", args.save)
-        .flag("dry_run", args.dry_run)
-        .optional("text", args.message.as_ref());
+    let requester = requests::Requester::with_reason(args.message.as_deref());
+    let set = requests::Operation::Set(requests::Set {
+        path: path.clone(),
+        values: args.values.clone(),
+        save: args.save,
+        terms: requests::ChangeTerms { dry_run: args.dry_run, requester, ..Default::default() },
+    });
     let output = Output { json: args.json, wait: true, several_trees: false };
-    let code = send_and_follow(&client, vec![endpoint], &route, &output, &wait)?;
+    let code = send_and_follow(&client, vec![endpoint], &set, &output, &wait)?;
 
     if code == Code::Done {
         print_scope(args, &path, is_in_failover_group(&client, endpoint, &path));

@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 use crate::util::report::Failure;
 use crate::util::values::quantities;
 
@@ -19,15 +21,10 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Parses a signal and returns its full name.
-fn canonical_signal_name(text: &str) -> Result<String, String> {
-    Ok(quantities::signal_name(quantities::signal(text)?))
-}
-
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let name = match (canonical_signal_name(&args.signal), canonical_signal_name(&args.path)) {
-        (Ok(name), _) => name,
+    let number = match (quantities::signal(&args.signal), quantities::signal(&args.path)) {
+        (Ok(number), _) => number,
         // The arguments are swapped, in the order that `kill(1)` uses.
         (Err(_), Ok(_)) => {
             let message = format!("cannot send a signal: \"{}\" is not a signal name", args.signal);
@@ -39,13 +36,9 @@ pub fn run(args: Args) -> ExitCode {
             return Failure::usage(format!("cannot signal {}: {why}", args.path)).report();
         }
     };
-    let query = vec![("signal".to_owned(), name)];
+    let command = ChildCommand { signal: Some(number), ..ChildCommand::new(Command::Signal) };
     send_request(
         &args.request,
-        &ChildRequest {
-            command: "signal",
-            selection: &Selection::from_paths(vec![args.path]),
-            query,
-        },
+        &ChildRequest { command, selection: &Selection::from_paths(vec![args.path]) },
     )
 }

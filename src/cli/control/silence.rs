@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::{self, is_within};
@@ -51,7 +52,7 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
         for endpoint in client.endpoints() {
             change(args, &client, endpoint, "")?;
         }
-        return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone().into()));
+        return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone()));
     };
 
     // A full path needs no row: its failover group may run elsewhere, and a silence can outlast its
@@ -72,16 +73,19 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
 
 /// Sets or ends a silence in one daemon. An empty path selects everything.
 fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
-    let text = args.message.as_ref();
+    let requester = requests::Requester::with_reason(args.message.as_deref());
     let result = match args.time {
         Some(time) => client
-            .call(endpoint, routes::silence(path, time).optional("text", text))
+            .call(
+                endpoint,
+                requests::Silence { path: path.to_owned(), lasts: Some(time), requester },
+            )
             .map(|it| vec![it]),
-        None => client.call(endpoint, routes::unsilence(path).optional("text", text)),
+        None => client.call(endpoint, requests::Unsilence { path: path.to_owned(), requester }),
     };
     let silences = result.map_err(|problem| {
-        if problem.code != Code::Usage.number() || client.problems(endpoint).is_some() {
-            return Failure::from(problem);
+        if problem.code != Code::Usage || client.problems(endpoint).is_some() {
+            return problem;
         }
         Failure::new(Code::Failed, "cannot silence alerts: this daemon does not support silences")
     })?;
@@ -140,7 +144,7 @@ fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> 
         return None;
     }
 
-    let status = client.call(endpoint, routes::cluster_sheet()).ok()?;
+    let status = client.call(endpoint, requests::Cluster::status()).ok()?;
     let group = status.groups.iter().find(|part| is_within(path, &part.group))?;
     let nodes: Vec<&str> =
         group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();

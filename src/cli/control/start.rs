@@ -7,6 +7,8 @@ use super::act::{
 };
 use super::selection::Selection;
 use crate::cli::deploy::cluster::start_unplaced_group;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 use crate::util::report::{self, Code};
 
 /// Start services and wait until they are ready
@@ -26,11 +28,12 @@ pub fn run(args: Args) -> ExitCode {
     if let Err(failure) = check_template_selection(&args.who, &args.args) {
         return failure.report();
     }
-    let request = ChildRequest { command: "start", selection: &args.who, query: args.args };
+    let command = ChildCommand { arguments: args.args, ..ChildCommand::new(Command::Start) };
+    let request = ChildRequest { command, selection: &args.who };
     let outcome =
         send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
             // A daemon has no row for a failover group that it has never run.
-            [group] if failure.code == Code::Usage && request.query.is_empty() => {
+            [group] if failure.code == Code::Usage && request.command.arguments.is_empty() => {
                 start_unplaced_group(group, args.request).unwrap_or(Err(failure))
             }
             _ => Err(failure),

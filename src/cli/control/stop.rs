@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
+use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
+use crate::control::api::Command;
+use crate::control::api::requests::ChildCommand;
 
 /// Stop services without restarting them
 ///
@@ -28,8 +30,9 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let query = flags([("save", args.save), ("now", args.now)]);
-    let request = ChildRequest { command: "stop", selection: &args.who, query };
+    let command =
+        ChildCommand { save: args.save, now: args.now, ..ChildCommand::new(Command::Stop) };
+    let request = ChildRequest { command, selection: &args.who };
     if args.dry_run {
         preview(&args.request, &request)
     } else {

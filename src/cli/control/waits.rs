@@ -2,9 +2,11 @@
 
 use std::process::ExitCode;
 
-use crate::control::client::{Client, routes};
+use crate::control::api::{Request, requests};
+use crate::control::client::Client;
 use crate::control::target::Target;
 use crate::record::format::printable;
+use crate::record::waits::OpenWait;
 use crate::runtime::probes::busy::no_such_wait;
 use crate::ui::waits::describe;
 use crate::util::report::{self, Code, Failure};
@@ -30,20 +32,28 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args) -> ExitCode {
+    let requester = requests::Requester::with_reason(args.message.as_deref());
+
     report::end(args.target.client().and_then(|client| match (&args.cancel, &args.now) {
-        (Some(id), _) => end(args, &client, id, "cancel", "was cancelled"),
-        (_, Some(id)) => end(args, &client, id, "now", "goes ahead now"),
+        (Some(id), _) => {
+            let cancel = requests::CancelWait { id: id.clone(), requester };
+            end(args, &client, id, &cancel, "was cancelled")
+        }
+        (_, Some(id)) => {
+            let skip = requests::SkipWait { id: id.clone(), requester };
+            end(args, &client, id, &skip, "goes ahead now")
+        }
         (None, None) => list(args, &client),
     }))
 }
 
 fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
     let mut waits = Vec::new();
-    let mut failure = client.silent().cloned().map(Failure::from);
+    let mut failure = client.silent().cloned();
     for endpoint in client.endpoints() {
-        match client.call(endpoint, routes::waits()) {
+        match client.call(endpoint, requests::Waits::default()) {
             Ok(found) => waits.extend(found),
-            Err(problem) => failure = Some(problem.into()),
+            Err(problem) => failure = Some(problem),
         }
     }
 
@@ -57,19 +67,17 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
     failure.map_or(Ok(Code::Done), Err)
 }
 
-/// Sends `action` to the daemon that has the wait. `result` describes its success.
+/// Sends `request` to the daemon that has the wait. `result` describes its success.
 fn end(
     args: &Args,
     client: &Client,
     id: &str,
-    action: &str,
+    request: &impl Request<Response = OpenWait>,
     result: &str,
 ) -> Result<Code, Failure> {
-    let mut failure = client.silent().cloned().map_or_else(|| no_such_wait(id), Failure::from);
+    let mut failure = client.silent().cloned().unwrap_or_else(|| no_such_wait(id));
     for endpoint in client.endpoints() {
-        match client
-            .call(endpoint, routes::end_wait(action, id).optional("text", args.message.as_ref()))
-        {
+        match client.call(endpoint, request.clone()) {
             Ok(wait) => {
                 let text = format!("{} {result}\n", printable(&wait.operation));
                 report::print(&if args.json {
@@ -79,8 +87,8 @@ fn end(
                 });
                 return Ok(Code::Done);
             }
-            Err(problem) if problem.code == Code::Usage.number() => {}
-            Err(problem) => failure = problem.into(),
+            Err(problem) if problem.code == Code::Usage => {}
+            Err(problem) => failure = problem,
         }
     }
     Err(failure)

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::alert::TestResult;
-use crate::control::client::routes;
+use crate::control::api::requests;
+use crate::control::client::call_within;
 use crate::control::target::{Target, invalid_response};
 use crate::daemon::alerts::tester_without_daemon;
 use crate::daemon::trees::cannot_read_settings;
@@ -48,12 +49,12 @@ fn send(args: &Args) -> Result<Code, Failure> {
 
     let mut senders = Vec::new();
     for endpoint in client.endpoints() {
-        let results = client.wait(routes::test_alert().call_within(TIMEOUT, &endpoint.socket))?;
+        let results = client.wait(call_within(TIMEOUT, &endpoint.socket, requests::TestAlert))?;
         senders.push((endpoint.daemon.trees.join(", "), results));
     }
 
     let code = print_results(args, senders, ", then run woodward upgrade")?;
-    client.silent().map_or(Ok(code), |silent| Err(silent.clone().into()))
+    client.silent().map_or(Ok(code), |silent| Err(silent.clone()))
 }
 
 /// Sends the alert with the settings of this process.

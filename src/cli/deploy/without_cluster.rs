@@ -3,7 +3,6 @@
 
 use crate::cli::control::act::RequestArgs;
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::ApiError;
 use crate::util::report::{Code, Failure};
 
 pub fn remote_group_lines(_: &Client, _: &Endpoint) -> Vec<String> {
@@ -30,8 +29,8 @@ pub fn locate_remote_in_any(_: &Client, _: &str) -> Option<(String, String)> {
     None
 }
 
-pub fn explain_not_found(_: &Client, _: &str, problem: ApiError) -> Failure {
-    problem.into()
+pub fn explain_not_found(_: &Client, _: &str, problem: Failure) -> Failure {
+    problem
 }
 
 pub fn start_unplaced_group(_: &str, _: RequestArgs) -> Option<Result<Code, Failure>> {

@@ -23,6 +23,7 @@ use tokio::sync::{RwLock, mpsc};
 use super::first_deployment::EmptyHost;
 use super::own_waits::OwnWaits;
 use crate::cli::running::apply::FILES_READ;
+use crate::control::api::ApiError;
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
 use crate::control::hosts::bundle::Bundle;
@@ -33,7 +34,6 @@ use crate::control::hosts::protocol::{
     self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert,
 };
 use crate::control::hosts::revert::{Retiring, describe_named_files};
-use crate::control::message::ApiError;
 use crate::control::places::check_listener;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};

@@ -9,9 +9,9 @@ use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 
 use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
+use crate::control::api::ApiError;
 use crate::control::hosts::link::Link;
 use crate::control::hosts::protocol::Request;
-use crate::control::message::ApiError;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::ui::style::{Colour, Style};

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
+use crate::control::api::ApiError;
 use crate::control::client::Client;
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::install::Installation;
-use crate::control::message::ApiError;
 use crate::control::target::{self, Target};
 use crate::runtime::recovery::boot::tree_files_in;
 use crate::settings;
@@ -32,7 +32,7 @@ impl EmptyHost {
             return None;
         }
         let has_no_daemon = Client::find(None, &target::host())
-            .is_err_and(|problem| problem.code == Code::NoDaemon.number());
+            .is_err_and(|problem| problem.code == Code::NoDaemon);
         if !has_no_daemon {
             return None;
         }

@@ -3,6 +3,7 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
+use crate::control::api::Command;
 use crate::os::clock;
 use crate::record::format::rfc3339;
 use crate::util::values::moments::moment;
@@ -77,6 +78,15 @@ impl Invocation {
             .iter()
             .filter(move |(name, _)| name == option)
             .filter_map(|(_, value)| value.as_deref())
+    }
+
+    /// Returns the command if it is one that acts on children.
+    pub(super) fn child_command(&self) -> Option<Command> {
+        Command::named(&self.command)
+    }
+
+    pub(super) fn is_start_or_stop(&self) -> bool {
+        matches!(self.child_command(), Some(Command::Start | Command::Stop))
     }
 
     /// Returns the invocation with only the options for which `keep` returns true.

@@ -6,9 +6,9 @@
 
 use tokio::sync::mpsc;
 
-use crate::control::client::routes;
+use crate::control::api::{ApiError, requests};
+use crate::control::client::call;
 use crate::control::hosts::protocol::{Output, Request};
-use crate::control::message::ApiError;
 use crate::tools::operations::own_wait::OwnWait;
 use crate::util::report::Code;
 
@@ -76,8 +76,8 @@ impl OwnWaits {
         let mut is_cancelled = false;
 
         for OwnWait { socket, id } in std::mem::take(&mut self.waits) {
-            is_cancelled |=
-                routes::end_wait("cancel", &id).with("by", &self.by).call(&socket).await.is_ok();
+            let requester = requests::Requester { by: Some(self.by.clone()), text: None };
+            is_cancelled |= call(&socket, requests::CancelWait { id, requester }).await.is_ok();
         }
         is_cancelled
     }

@@ -9,9 +9,9 @@ use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
 use crate::cli::deploy::cluster::confirm_shutdown;
+use crate::control::api::{ApiError, Command};
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
-use crate::control::message::ApiError;
 use crate::record::analysis::condition::Condition;
 use crate::record::format::{is_within, parent};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -22,10 +22,13 @@ const MAX_NAMED: usize = 4;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let Invocation { command, arguments, .. } = &site.invocation;
-    let paths = match command.as_str() {
-        "upgrade" | "shutdown" => &[][..],
-        "signal" => &arguments[..1],
-        "start" | "stop" => &arguments[..],
+    let child_command = site.invocation.child_command();
+    let is_shutdown = command == "shutdown";
+    let is_upgrade = command == "upgrade";
+    let paths = match child_command {
+        None if is_upgrade || is_shutdown => &[][..],
+        Some(Command::Signal) => &arguments[..1],
+        Some(Command::Start | Command::Stop) => &arguments[..],
         _ if arguments.is_empty() && !site.invocation.has("all") => {
             return Err(Failure::usage(format!("cannot {command}: no PATH was given"))
                 .hint("name a service, or add --all"));
@@ -33,7 +36,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         _ => &arguments[..],
     };
 
-    let is_ordered = matches!(command.as_str(), "start" | "stop" | "restart" | "shutdown");
+    let is_ordered = is_shutdown
+        || matches!(child_command, Some(Command::Start | Command::Stop | Command::Restart));
     let hosts = site.survey(&Query { with_rows: is_ordered, ..site.query(paths) }).await?;
 
     let mut change = Change::new(site, &hosts);
@@ -44,7 +48,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         match &survey.problem {
             Some(problem)
                 if problem.code == Code::NoDaemon.number()
-                    && matches!(command.as_str(), "stop" | "shutdown") =>
+                    && (is_shutdown || child_command == Some(Command::Stop)) =>
             {
                 change.skip(number, "woodward is not running");
             }
@@ -61,28 +65,30 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
 
-    if command == "start" && fail_without_lease(site, &mut running, &mut change) && !site.keep_going
+    if child_command == Some(Command::Start)
+        && fail_without_lease(site, &mut running, &mut change)
+        && !site.keep_going
     {
         return Ok(change.finish("nothing was started, because a failover group cannot run"));
     }
 
-    match command.as_str() {
-        "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
-        "restart" => restart(site, &running, &mut change),
-        "shutdown" => {
+    match child_command {
+        Some(Command::Start | Command::Stop) => start_or_stop(site, &hosts, &running, &mut change),
+        Some(Command::Restart) => restart(site, &running, &mut change),
+        None if is_shutdown => {
             confirm_loss_of_standbys(site, &hosts, &running)?;
             shut_down(site, &running, &mut change);
         }
         _ => {
             for (number, survey) in &running {
                 let found = survey.paths();
-                let arguments = match command.as_str() {
-                    "upgrade" => vec![arguments.clone()],
-                    "signal" => {
+                let arguments = match child_command {
+                    None if is_upgrade => vec![arguments.clone()],
+                    Some(Command::Signal) => {
                         found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect()
                     }
-                    "silence" if paths.is_empty() => vec![Vec::new()],
-                    "silence" => paths_to_silence(&paths[0], survey, &running)
+                    None if command == "silence" && paths.is_empty() => vec![Vec::new()],
+                    None if command == "silence" => paths_to_silence(&paths[0], survey, &running)
                         .into_iter()
                         .map(|path| vec![path])
                         .collect(),
@@ -96,7 +102,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
 
-    let is_whole = paths.is_empty() && matches!(command.as_str(), "start" | "stop");
+    let is_whole = paths.is_empty() && site.invocation.is_start_or_stop();
     Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
 }
 
@@ -199,7 +205,7 @@ fn start_or_stop(
     change: &mut Change<'_>,
 ) {
     let levels = Levels::new(running);
-    let is_start = site.invocation.command == "start";
+    let is_start = site.invocation.child_command() == Some(Command::Start);
     let stage = |unit: &Unit| if is_start { levels.of(unit) } else { usize::MAX - levels.of(unit) };
     let asked = &site.invocation.arguments;
     let on_paths = site.invocation.clone().keeping(|option| option != "all");

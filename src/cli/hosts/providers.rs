@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::change::Change;
 use super::site::Surveyed;
+use crate::control::api::ApiError;
 use crate::control::hosts::protocol::{Survey, tree_of};
-use crate::control::message::ApiError;
 use crate::record::format::parent;
 use crate::util::report::{Code, print_stderr};
 use crate::util::values::list_first;

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::drift;
 use super::output::{self, Response};
 use super::site::{Running, Site, Surveyed, concurrently, exit_code};
+use crate::control::api::ApiError;
 use crate::control::hosts::protocol::{Query, Request};
-use crate::control::message::ApiError;
 use crate::record::format::printable;
 use crate::util::report::{self, Code, Failure};
 

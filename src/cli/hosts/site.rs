@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 
 use super::invocation::Invocation;
 use crate::cli::control::selection::is_pattern;
+use crate::control::api::ApiError;
 use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
 use crate::control::hosts::protocol::{
     self, Command, Group, Match, Output, Query, Request, Survey,
 };
-use crate::control::message::ApiError;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
 use crate::settings::hosts::{Groups, check_host_name};
@@ -220,7 +220,7 @@ impl Site {
                 command == "silence" && matches().any(|one| !one.elsewhere.is_empty());
             if matches().any(is_here)
                 || is_on_standby
-                || is_group && matches!(command, "start" | "stop")
+                || is_group && self.invocation.is_start_or_stop()
             {
                 continue;
             }
@@ -271,9 +271,7 @@ impl Site {
                 .any(|one| one.paths.len() > one.external.len());
             // A pattern that starts services must also start the external children that they wait
             // for.
-            if !is_real
-                || is_pattern(asked) && matches!(self.invocation.command.as_str(), "start" | "stop")
-            {
+            if !is_real || is_pattern(asked) && self.invocation.is_start_or_stop() {
                 continue;
             }
             for (_, survey) in hosts.iter_mut().filter_map(|host| host.answer.as_mut().ok()) {
@@ -425,9 +423,12 @@ impl Running {
                 Ok(Output::Stdout(line)) => return Some(line),
                 Ok(Output::Stderr(line)) => print_stderr(prefixed(&self.host, &line).trim_end()),
                 Ok(Output::Error(problem)) => {
-                    self.problem = crate::control::client::together(
-                        self.problem.take().into_iter().chain([problem]).collect(),
-                    );
+                    self.problem = Some(match self.problem.take() {
+                        Some(first) => {
+                            ApiError { error: first.error + "\n" + &problem.error, ..first }
+                        }
+                        None => problem,
+                    });
                 }
                 Ok(Output::Exit(code)) => {
                     let unexplained =

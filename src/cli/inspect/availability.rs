@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use super::events;
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::offline;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::os::clock;
@@ -95,7 +96,7 @@ fn show(args: &Args) -> Result<Code, Failure> {
     };
 
     let found = query_each(questions, NO_RESPONSE_NOTE, |(endpoint, path)| {
-        client.call(endpoint, routes::availability(&path, since))
+        client.call(endpoint, requests::Availability { path, since })
     })?;
     print(args, found)?;
     Ok(Code::Done)

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use super::successor::{Followed, connection_closed};
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::Dropped;
+use crate::control::api::{Dropped, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::offline::{self, LastKnown};
 use crate::control::places::Kept;
 use crate::control::target::{Target, invalid_response, query_each};
@@ -118,7 +118,7 @@ impl Output<'_> {
         let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
         let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
-            let mut recent = client.call(endpoint, routes::events(""))?;
+            let mut recent = client.call(endpoint, requests::Events::default())?;
             let directory =
                 if self.searches_history() { history_directory(client, endpoint) } else { None };
             let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
@@ -154,7 +154,7 @@ impl Output<'_> {
             let mut latest = (resume_at, Vec::new());
             let requests = queries.iter().map(|(endpoint, paths)| {
                 let path = if let [path] = &paths[..] { path.as_str() } else { "" };
-                (*endpoint, routes::events(path).following())
+                (*endpoint, requests::Events::of(path).following())
             });
 
             let closed = client.stream_for(self.filter.time_to_follow(), requests.collect(), &mut |text| {
@@ -312,7 +312,9 @@ pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<
 
 /// Returns the directory of a daemon's history, if it keeps one.
 pub(in crate::cli) fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
-    let settings = client.call(endpoint, routes::settings()).unwrap_or_default();
+    let settings = client
+        .call_or_warn(endpoint, requests::Settings, "the directory of the history")
+        .unwrap_or_default();
     let history =
         settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
     Some(history?.value.into())

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::logs::paths::{ResolvedScope, Scope};
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response, query_each};
 use crate::os::clock;
@@ -95,9 +95,11 @@ fn list(args: &Args) -> Result<Code, Failure> {
         };
 
     let found = query_each(&queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
-        let route =
-            routes::incidents(&paths.join(",")).with("since", since).optional("until", until);
-        client.call(endpoint, route.with("n", query.count))
+        let paths = paths.clone();
+        client.call(
+            endpoint,
+            requests::Incidents { paths, since: Some(since), until, n: Some(query.count) },
+        )
     })?;
     print(args, found).map(|()| Code::Done)
 }

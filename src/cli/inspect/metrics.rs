@@ -57,7 +57,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
         Some(units) => Client::find(None, &units.add_to(&host)),
         None => Client::find(args.target.socket().as_deref(), &host),
     };
-    let client = match client.map_err(Failure::from) {
+    let client = match client {
         Ok(client) => client,
         Err(failure) => {
             let failed = failed_trees(&[]);
@@ -70,7 +70,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
 
     let readings = client.wait(metrics::read_all(client.answers()));
     match &readings.silent {
-        Some(silent) if readings.all.is_empty() => return Err(silent.clone().into()),
+        Some(silent) if readings.all.is_empty() => return Err(silent.clone()),
         silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
 

@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::{ChangedCode, RevisionEntry, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::{self, Target, warn_if_silent};
 use crate::os::clock;
 use crate::record::format::{self, printable};
-use crate::runtime::changes::changed_code::ChangedCode;
 use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::{RevisionEntry, stored_revisions};
+use crate::runtime::changes::stored_revisions;
 use crate::ui::page::columns;
 use crate::ui::style::{Style, blanks, width, wrap};
 use crate::util::report::{self, Code, Failure};
@@ -47,11 +47,14 @@ fn ask_daemons(args: &Args) -> Result<Vec<RevisionEntry>, Failure> {
     let mut all: Vec<RevisionEntry> = Vec::new();
     if args.tree.is_some() {
         let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
-        all = client.call(endpoint, routes::revisions(&tree).optional("number", args.number))?;
+        all = client.call(
+            endpoint,
+            requests::Revisions { number: args.number, ..requests::Revisions::of(&tree) },
+        )?;
     } else {
         warn_if_silent(&client, "its revisions are missing");
         for endpoint in client.endpoints() {
-            all.extend(client.call(endpoint, routes::revisions(""))?);
+            all.extend(client.call(endpoint, requests::Revisions::default())?);
         }
     }
     Ok(all)
@@ -120,7 +123,7 @@ pub(in crate::cli) fn daemon_of<'c>(
         (Some(name), ..) => all.iter().find(|(_, tree)| *tree == name).copied(),
     };
     found.map(|(endpoint, tree)| (endpoint, tree.to_owned())).ok_or_else(|| match client.silent() {
-        Some(silent) => silent.clone().into(),
+        Some(silent) => silent.clone(),
         None => {
             let error = name.map_or("cannot tell which tree is meant".to_owned(), |name| {
                 format!("cannot find the tree {name}")
@@ -259,7 +262,9 @@ pub(in crate::cli) fn in_effect(
     endpoint: &Endpoint,
     path: Option<&str>,
 ) -> String {
-    let mut all = client.call(endpoint, routes::revisions("")).unwrap_or_default();
+    let mut all = client
+        .call_or_warn(endpoint, requests::Revisions::default(), "the revisions")
+        .unwrap_or_default();
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
         let RevisionEntry { tree, number, by, .. } = it;
@@ -283,7 +288,9 @@ pub(in crate::cli) fn changed_code_notes(
     top: &str,
     selected: &dyn Fn(&String) -> bool,
 ) -> String {
-    let mut all = client.call(endpoint, routes::changed_code(top)).unwrap_or_default();
+    let mut all = client
+        .call_or_warn(endpoint, requests::ChangedCode::of(top), "the list of changed code")
+        .unwrap_or_default();
     // The selection leaves out the services that are about to restart, which does not help all of
     // them.
     for changed in all.iter_mut().filter(|it| it.remedy.is_none()) {

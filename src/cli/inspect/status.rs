@@ -12,7 +12,8 @@ use std::time::Duration;
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
@@ -209,7 +210,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
     match content {
         Ok(content) => {
             let silent = if path.is_none() { client.silent() } else { None };
-            Ok(StatusOutput { content, failure: silent.map(|silent| silent.clone().into()) })
+            Ok(StatusOutput { content, failure: silent.cloned() })
         }
         // The path may belong to a tree whose own daemon is not running. If another node runs it,
         // an old history on this node is irrelevant.
@@ -295,13 +296,17 @@ fn add_time_in_running_daemon(client: &Client, last: &mut LastKnown) {
     let Some(tree) = last.rows.first().map(|root| root.path.clone()) else { return };
 
     for endpoint in client.endpoints() {
-        if client.call(endpoint, routes::revisions(&tree)).is_err() {
+        if client.call(endpoint, requests::Revisions::of(&tree)).is_err() {
             continue;
         }
         let latest = |events: Vec<FactLine>| {
             events.iter().rfind(|it| is_within(&it.path, &tree)).map(|it| it.at)
         };
-        let recent = latest(client.call(endpoint, routes::events("")).unwrap_or_default());
+        let recent = latest(
+            client
+                .call_or_warn(endpoint, requests::Events::default(), "the recent events")
+                .unwrap_or_default(),
+        );
         let seen = recent.or_else(|| latest(super::events::read_history(client, endpoint)));
         last.last_seen = last.last_seen.max(seen.unwrap_or(0));
     }
@@ -439,7 +444,9 @@ fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<St
     let all: Vec<OpenWait> = if delaying.is_empty() {
         Vec::new()
     } else {
-        client.call(endpoint, routes::waits()).unwrap_or_default()
+        client
+            .call_or_warn(endpoint, requests::Waits::default(), "the waiting operations")
+            .unwrap_or_default()
     };
 
     let own = report.waits();

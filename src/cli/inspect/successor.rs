@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::ApiError;
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::daemon::existing::keeper_of;
 use crate::os::{self, clock};
 use crate::util::report::{Code, Failure};
@@ -35,7 +35,7 @@ impl<'c> Followed<'c> {
                 if os::ends_within(*keeper, POLL_INTERVAL) {
                     return false;
                 }
-                match client.call(endpoint, routes::about()) {
+                match client.call(endpoint, requests::About) {
                     Ok(daemon) => is_replaced |= std::mem::replace(pid, daemon.pid) != daemon.pid,
                     Err(_) => all_answer = false,
                 }
@@ -50,12 +50,10 @@ impl<'c> Followed<'c> {
 
 /// Returns the failure of a command that followed `subject` until no daemon was left. The exit code
 /// does not depend on whether woodward exited during a request or between two requests.
-pub(super) fn connection_closed(subject: &str, last_error: Option<ApiError>) -> Failure {
-    last_error.map(Failure::from).filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(
-        || {
-            let message =
-                format!("cannot keep following the {subject}: the daemon closed the connection");
-            Failure::new(Code::TryAgain, message)
-        },
-    )
+pub(super) fn connection_closed(subject: &str, last_error: Option<Failure>) -> Failure {
+    last_error.filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(|| {
+        let message =
+            format!("cannot keep following the {subject}: the daemon closed the connection");
+        Failure::new(Code::TryAgain, message)
+    })
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::offline;
 use crate::control::target::{Target, query_each, warn_if_silent};
 use crate::os::clock;
@@ -114,7 +115,8 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         },
         None => most_urgent_path(&client)?,
     };
-    let mut why: Why = client.call(endpoint, routes::why(&path).with("zone", zone))?;
+    let mut why: Why =
+        client.call(endpoint, requests::Why { path: path.clone(), zone: Some(zone) })?;
     if !args.json && is_uneventful(&client, endpoint, &why) {
         why.next = None;
     }
@@ -153,7 +155,8 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     warn_if_silent(client, MISSING);
     let responses = query_each(client.endpoints(), MISSING, |endpoint| {
         let report = client.status(endpoint, "")?;
-        let facts = client.call(endpoint, routes::events("").with("n", 2000))?;
+        let facts =
+            client.call(endpoint, requests::Events { n: Some(2000), ..Default::default() })?;
         let problem = worst_problem(&report, &client.problems_beside(endpoint, "", &report));
         Ok(problem
             .or_else(|| choose_subject(&report, &steady(facts)))

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 pub(in crate::cli) use super::follow::{FILES_READ, Output, pending_changes, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::client::routes::{self, Lines, Route};
+use crate::control::api::Step;
+use crate::control::api::requests::{Apply, ChangeTerms, Operation, Requester};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Step;
 use crate::control::offline;
 use crate::control::target::Target;
 use crate::daemon::existing::keeper_of;
@@ -161,7 +161,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
     let mut refused = None;
     let mut id = None;
     for &endpoint in &all {
-        let read = client.follow(endpoint, route(args, true), |json| {
+        let read = client.follow(endpoint, request(args, true), |json| {
             if let Ok(Step::Forecast(forecast)) = serde_json::from_str(json) {
                 id = Some(forecast.tree);
             }
@@ -173,19 +173,17 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
                 return Ok(vec![endpoint]);
             }
             Ok(()) => {}
-            Err(problem) if problem.code == Code::Usage.number() => {
-                refused = refused.or(Some(problem))
-            }
+            Err(problem) if problem.code == Code::Usage => refused = refused.or(Some(problem)),
             // Only the daemon that runs the tree misses a program. It has to record the refusal,
             // for a later rollback.
-            Err(problem) if problem.code == Code::Failed.number() => return Ok(vec![endpoint]),
-            Err(problem) => return Err(problem.into()),
+            Err(problem) if problem.code == Code::Failed => return Ok(vec![endpoint]),
+            Err(problem) => return Err(problem),
         }
     }
 
     Err(match (id, refused) {
         (Some(id), _) => ambiguous_daemon_error(file, &id, &all),
-        (None, Some(problem)) => problem.into(),
+        (None, Some(problem)) => problem,
         (None, None) => offline::daemon_not_running(),
     })
 }
@@ -214,10 +212,8 @@ fn daemon_with_undo<'c>(
     let mut able = Vec::new();
     let mut refused = None;
     for endpoint in all {
-        match client.steps(endpoint, route(args, true)) {
-            Err(problem) if problem.code == Code::Usage.number() => {
-                refused = refused.or(Some(problem))
-            }
+        match client.steps(endpoint, request(args, true)) {
+            Err(problem) if problem.code == Code::Usage => refused = refused.or(Some(problem)),
             // Any other error is reported when the real request is sent.
             _ => able.push(endpoint),
         }
@@ -230,7 +226,7 @@ fn daemon_with_undo<'c>(
         return Err(Failure::usage(error).hint("name the tree: woodward apply --undo TREE"));
     }
     match refused {
-        Some(problem) if able.is_empty() => Err(problem.into()),
+        Some(problem) if able.is_empty() => Err(problem),
         _ => Ok(able),
     }
 }
@@ -245,35 +241,39 @@ fn tree_to_undo(args: &Args) -> Option<String> {
 }
 
 /// Builds the request, with the digests that the apply must match.
-fn expecting(args: &Args, dry_run: bool) -> Route<Lines> {
-    route(args, dry_run)
-        .optional("expect", (!args.expect.is_empty()).then(|| args.expect.join(",")))
+fn expecting(args: &Args, dry_run: bool) -> Operation {
+    let mut apply = request(args, dry_run);
+    apply.terms.expect.clone_from(&args.expect);
+    Operation::Apply(apply)
 }
 
 /// Builds the request without `expect`.
-fn route(args: &Args, dry_run: bool) -> Route<Lines> {
+fn request(args: &Args, dry_run: bool) -> Apply {
     let file = match &args.file {
         Some(file) if !args.undo => Some(absolute(&follow_pointer(&through_links(file)))),
         _ => None,
     };
     // The daemon enforces the timeout only with `--rollback`.
     let timeout = if args.rollback { args.timeout.timeout } else { None };
-    let unset: Vec<_> = args.unset.iter().map(|name| (name.clone(), String::new())).collect();
 
-    routes::apply()
-        .flag("dry_run", dry_run)
-        .flag("no_wait", args.no_wait)
-        .flag("now", args.now)
-        .flag("save", args.save)
-        .flag("undo", args.undo)
-        .optional("exact", args.exact)
-        .flag("rollback", args.rollback)
-        .optional("text", args.message.as_ref())
-        .optional("rollout", args.rollout.as_ref())
-        .optional("tree", tree_to_undo(args))
-        .optional("timeout", timeout.map(routes::millis))
-        .optional("remove", args.remove.as_ref())
-        .optional("file", file.as_deref().map(Path::display))
-        .with_all("unset.", &unset)
-        .with_all("var.", &args.vars)
+    Apply {
+        file,
+        variables: args.vars.clone(),
+        rollback: args.rollback,
+        save: args.save,
+        undo: args.undo,
+        exact: args.exact,
+        unset: args.unset.clone(),
+        tree: tree_to_undo(args),
+        remove: args.remove.clone(),
+        rollout: args.rollout.clone(),
+        terms: ChangeTerms {
+            dry_run,
+            no_wait: args.no_wait,
+            timeout,
+            now: args.now,
+            requester: Requester::with_reason(args.message.as_deref()),
+            ..ChangeTerms::default()
+        },
+    }
 }

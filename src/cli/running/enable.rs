@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::target::{self, Target};
 use crate::daemon::trees::{
     absolute, cannot_read_settings, linked_directory, through_links, variable,
@@ -163,7 +164,9 @@ fn warn_about_other_accounts(options: &Options, environment: &Environment) {
 /// Prints the notes that `status` has about a running tree. They say how a boot would differ from
 /// what runs.
 fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
-    let revisions = client.call(endpoint, routes::revisions("")).unwrap_or_default();
+    let revisions = client
+        .call_or_warn(endpoint, requests::Revisions::default(), "the revisions")
+        .unwrap_or_default();
     for notice in
         revisions.iter().filter(|it| it.in_effect && it.tree == id).flat_map(|it| &it.notices)
     {
@@ -263,15 +266,8 @@ fn keep_variables(
                     "run woodward apply {file} --var NAME=VALUE, and then woodward enable {file}"
                 )));
         }
-        names = client.call(endpoint, routes::save_variables(id)).map_err(|problem| {
-            let is_older = problem.code == Code::Usage.number();
-            let failure = Failure::from(problem);
-            if is_older {
-                failure.hint("run woodward upgrade, and repeat the command")
-            } else {
-                failure
-            }
-        })?;
+        let request = requests::SaveVariables { tree: Some(id.to_string()), ..Default::default() };
+        names = client.call(endpoint, request)?;
     }
 
     let places = target::host().places(id, None, None).ok();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
-use crate::control::client::routes::{self, Lines, Route};
+use crate::control::api::requests::Operation;
+use crate::control::api::{Forecast, Step, requests};
 use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
-use crate::control::message::{ApiError, Step};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
@@ -16,12 +16,12 @@ use crate::record::events::typed::{Marks, Notice};
 use crate::record::format::printable;
 use crate::record::state::ChildState;
 use crate::record::view::{Kind, State};
-use crate::runtime::apply::{Forecast, PathForecast, Waits, What};
+use crate::runtime::apply::{PathForecast, Waits, What};
 use crate::runtime::plans::values::ChangedValue;
 use crate::runtime::verdict::waiting::describe;
 use crate::tools::operations::own_wait;
 use crate::tools::operations::wait::WaitMonitor;
-use crate::ui::progress::{ProgressPrinter, is_about_busy};
+use crate::ui::progress::{Activity, ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::HIDDEN;
@@ -49,11 +49,11 @@ pub(in crate::cli) struct Output {
 pub(in crate::cli) fn send_and_follow(
     client: &Client,
     endpoints: Vec<&Endpoint>,
-    route: &Route<Lines>,
+    operation: &Operation,
     output: &Output,
     wait: &WaitMonitor,
 ) -> Result<Code, Failure> {
-    if !route.has("dry_run") {
+    if !operation.is_dry_run() {
         own_wait::report_at_interrupt(
             "interrupted, but the change is not cancelled: the daemon goes on with it\n\
              hint: see its outcome with woodward revisions, and go back with woodward rollback"
@@ -63,10 +63,10 @@ pub(in crate::cli) fn send_and_follow(
 
     let mut worst = Code::Done;
     for endpoint in endpoints {
-        let mut follower = Follower::new(endpoint, route, output, wait);
+        let mut follower = Follower::new(endpoint, operation, output, wait);
         wait.waiting_for("the daemon to check and prepare the change");
         let mut tells_bridge = !output.json && std::env::var_os(REQUESTER_VARIABLE).is_some();
-        let streamed = own_wait::stream(client, endpoint, route.clone(), |json, step| {
+        let streamed = own_wait::stream(client, endpoint, operation.clone(), |json, step| {
             if tells_bridge {
                 tells_bridge = false;
                 report::print_stderr(FILES_READ);
@@ -76,7 +76,7 @@ pub(in crate::cli) fn send_and_follow(
         });
         follower.print_summaries(client);
         // A failure in one daemon must not keep the request from reaching the others.
-        if let Err(failure) = follower.finish(client, streamed.map_err(Into::into)) {
+        if let Err(failure) = follower.finish(client, streamed) {
             failure.report();
             if worst == Code::Done {
                 worst = failure.code;
@@ -89,7 +89,7 @@ pub(in crate::cli) fn send_and_follow(
 /// Follows the response of one daemon.
 struct Follower<'a> {
     endpoint: &'a Endpoint,
-    route: &'a Route<Lines>,
+    operation: &'a Operation,
     output: &'a Output,
     wait: &'a WaitMonitor,
     style: Style,
@@ -115,18 +115,18 @@ struct Follower<'a> {
 impl<'a> Follower<'a> {
     fn new(
         endpoint: &'a Endpoint,
-        route: &'a Route<Lines>,
+        operation: &'a Operation,
         output: &'a Output,
         wait: &'a WaitMonitor,
     ) -> Follower<'a> {
         let style = Style::for_stdout();
         let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
-        let mut printer = ProgressPrinter::new("apply", path, output.wait, style);
+        let mut printer = ProgressPrinter::new(Activity::Apply, path, output.wait, style);
         printer.leaves_out_up = true;
 
         Follower {
             endpoint,
-            route,
+            operation,
             output,
             wait,
             style,
@@ -220,7 +220,7 @@ impl<'a> Follower<'a> {
             text.push_str("the apply failed; rolling back\n");
         }
 
-        if self.output.wait && !self.route.has("dry_run") {
+        if self.output.wait && !self.operation.is_dry_run() {
             let values = forecast.paths.iter().flat_map(|path| &path.values);
             let files: BTreeSet<String> = values.filter_map(describe_file).collect();
             text.extend(files);
@@ -274,7 +274,7 @@ impl<'a> Follower<'a> {
             {
                 // A running root does not mean that its services are up, so the summary is made
                 // later.
-                self.running.push((path, problem.map(|problem| problem.error)));
+                self.running.push((path, problem.map(|problem| problem.message)));
                 text
             }
             Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
@@ -284,7 +284,12 @@ impl<'a> Follower<'a> {
                 text[..last].to_owned()
             }
             // A standby node has no row for the tree.
-            Step::Outcome { path, row: None, problem: None, .. } if !self.route.has("remove") => {
+            Step::Outcome { path, row: None, problem: None, .. }
+                if !matches!(
+                    self.operation,
+                    Operation::Apply(requests::Apply { remove: Some(_), .. })
+                ) =>
+            {
                 text.replace(
                     &format!("{path} is gone"),
                     &format!("{path} does not run on this host now"),
@@ -312,7 +317,7 @@ impl<'a> Follower<'a> {
         let endpoint = self.endpoint;
         report::print(&(self.unfinished_first_run() + &self.printer.flush()));
 
-        if self.route.has("dry_run") {
+        if self.operation.is_dry_run() {
             for forecast in &self.forecasts {
                 let stays = |path: &String| {
                     forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay)
@@ -323,7 +328,7 @@ impl<'a> Follower<'a> {
 
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
         if let Some(digest) = digest
-            && self.route.is_apply()
+            && matches!(self.operation, Operation::Apply(_))
         {
             report::print(&format!("to apply exactly this, add --expect {digest}\n"));
         }
@@ -344,12 +349,19 @@ impl<'a> Follower<'a> {
     /// Returns the result of the request. If the response was cut off, it asks the next daemon.
     fn finish(self, client: &Client, streamed: Result<(), Failure>) -> Result<(), Failure> {
         let Follower {
-            endpoint, route, output, printer, forecasts, revisions, has_outcome, ..
+            endpoint,
+            operation,
+            output,
+            printer,
+            forecasts,
+            revisions,
+            has_outcome,
+            ..
         } = self;
         let ended = streamed.and_then(|()| {
             if has_outcome {
                 printer.finish()
-            } else if route.has("dry_run") {
+            } else if operation.is_dry_run() {
                 Ok(())
             } else {
                 let error = "cannot get the result of apply: lost the connection to the daemon";
@@ -362,7 +374,12 @@ impl<'a> Follower<'a> {
         let is_known = !self.has_invalid_tree
             && !revisions.is_empty()
             && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
-        let can_follow = is_known && !has_outcome && output.wait && !route.has("save");
+        let saves = matches!(
+            operation,
+            Operation::Apply(requests::Apply { save: true, .. })
+                | Operation::Set(requests::Set { save: true, .. })
+        );
+        let can_follow = is_known && !has_outcome && output.wait && !saves;
         if can_follow && let Some(result) = follow_again(client, endpoint, &revisions, output) {
             return result;
         }
@@ -380,7 +397,7 @@ fn stored_outcome(
 ) -> Option<Result<(), Failure>> {
     let mut answered = clock::now();
     loop {
-        match client.call(endpoint, routes::revisions(tree)) {
+        match client.call(endpoint, requests::Revisions::of(tree)) {
             Ok(all) => {
                 answered = clock::now();
                 let find = |number: u64| all.iter().find(|revision| revision.number == number);
@@ -396,16 +413,16 @@ fn stored_outcome(
                         Some(Some(also)) => format!("\nthe rollback failed too: {also}"),
                         None => String::new(),
                     };
-                    let problem = ApiError::new(
-                        code,
+                    let problem = Failure::new(
+                        Code::of_failure(code),
                         format!("cannot apply revision {number} of {tree}: {error}{rollback}"),
                     );
-                    return Some(Err(problem
-                        .hint(format!("see what runs now with woodward revisions {tree}"))
-                        .into()));
+                    return Some(Err(
+                        problem.hint(format!("see what runs now with woodward revisions {tree}"))
+                    ));
                 }
             }
-            Err(problem) if problem.code == Code::Usage.number() => return None,
+            Err(problem) if problem.code == Code::Usage => return None,
             Err(_) if clock::now().since(answered) > RECONNECT_TIMEOUT => return None,
             Err(_) => {}
         }
@@ -430,10 +447,7 @@ fn follow_again(
         let outcome = stored_outcome(client, endpoint, tree, number)?;
 
         if output.json {
-            let problem = outcome
-                .clone()
-                .err()
-                .map(|it| ApiError { hint: it.hint, ..ApiError::with_code(it.code, it.message) });
+            let problem = outcome.clone().err();
             let line = serde_json::json!(Step::Outcome {
                 path: tree.clone(),
                 row: None,
@@ -464,7 +478,7 @@ fn final_summary(
     is_certain: bool,
     error: Option<&str>,
 ) -> String {
-    let Ok(rows) = client.call(endpoint, routes::rows(tree)) else {
+    let Ok(rows) = client.call(endpoint, requests::Status::rows(tree)) else {
         return String::new();
     };
     let pending = forecast
@@ -507,7 +521,11 @@ pub(in crate::cli) fn pending_changes(
     }
 
     // The next run of a job uses the change by itself, and a restart would kill the present run.
-    let rows = client.status(endpoint, &forecast.tree).unwrap_or_default().rows;
+    let status = requests::Status { compact: true, ..requests::Status::of(&forecast.tree) };
+    let Some(report) = client.call_or_warn(endpoint, status, "the pending changes") else {
+        return Vec::new();
+    };
+    let rows = report.rows;
     let jobs: BTreeSet<&String> =
         rows.iter().filter(|row| row.schedule().is_some()).map(|row| &row.path).collect();
     pending.into_iter().filter(|(path, _)| !jobs.contains(path)).map(|(_, line)| line).collect()

@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use super::follow::{Output, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::client::routes::{self, Lines, Route};
+use crate::control::api::Step;
+use crate::control::api::requests::{ChangeTerms, Operation, Requester, Rollback};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Step;
 use crate::control::target::Target;
 use crate::record::events::typed::Notice;
 use crate::record::format::printable;
+use crate::runtime::changes::Environment;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
@@ -100,29 +101,36 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
             "cannot read the command line: --to needs the number of a revision",
         ));
     }
-    // `exact` is always sent, because a daemon of release 0.10 has the opposite default.
-    let mut route = routes::rollback(&tree)
-        .flag("no_wait", args.no_wait)
-        .flag("now", args.now)
-        .with("exact", args.exact.unwrap_or(true))
-        .optional("to", args.to.as_ref())
-        .optional("text", args.message.as_ref())
-        .optional("rollout", args.rollout.as_ref());
+    let (to, environment) = (args.to.as_deref(), args.environment.as_deref());
+    let mut request = Rollback {
+        tree: Some(tree.clone()),
+        rollout: args.rollout.clone(),
+        // A daemon of release 0.10 has the opposite default.
+        exact: Some(args.exact.unwrap_or(true)),
+        terms: ChangeTerms {
+            dry_run: args.dry_run,
+            no_wait: args.no_wait,
+            now: args.now,
+            requester: Requester::with_reason(args.message.as_deref()),
+            ..ChangeTerms::default()
+        },
+        ..Rollback::parse(to.unwrap_or_default(), environment.unwrap_or_default())?
+    };
 
     let can_ask = !args.json && !args.dry_run && stdin().is_terminal() && stdout().is_terminal();
-    if let Some(choice) = &args.environment {
-        route = route.with("environment", choice);
-    } else if can_ask
-        && let Some(question) = question_about_environment(&client, endpoint, route.clone())
+    if can_ask
+        && environment.is_none()
+        && let Some(question) = question_about_environment(&client, endpoint, request.clone())
     {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
-        route = route.with("environment", if confirm(&question)? { "current" } else { "stored" });
+        request.environment =
+            Some(if confirm(&question)? { Environment::Current } else { Environment::Stored });
         wait = WaitMonitor::start("roll back", &args.timeout);
     }
 
     let output = Output { json: args.json, wait: !args.no_wait, several_trees: false };
-    send_and_follow(&client, vec![endpoint], &route.flag("dry_run", args.dry_run), &output, &wait)
+    send_and_follow(&client, vec![endpoint], &Operation::Rollback(request), &output, &wait)
 }
 
 /// Returns what to ask if the rollback would bring back older values, such as a password that was
@@ -130,14 +138,15 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
 fn question_about_environment(
     client: &Client,
     endpoint: &Endpoint,
-    route: Route<Lines>,
+    mut request: Rollback,
 ) -> Option<String> {
+    request.environment = Some(Environment::Stored);
+    request.terms.dry_run = true;
+
     let mut number = None;
     let mut names = None;
     // The real request reports any error.
-    for step in
-        client.steps(endpoint, route.with("environment", "stored").flag("dry_run", true)).ok()?
-    {
+    for step in client.steps(endpoint, request).ok()? {
         if let Step::Fact(fact) = step {
             let notice: Notice<'_> = fact.part();
             number = number.or(notice.rollback_to);

@@ -1,8 +1,8 @@
 //! `woodward shutdown`: chooses the daemons to shut down.
 
 use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
+use crate::control::api::Step;
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::{ApiError, Step};
 use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
@@ -89,10 +89,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
         if args.json {
             for tree in &endpoint.daemon.trees {
-                let problem = ended.as_ref().err().map(|failure| ApiError {
-                    hint: failure.hint.clone(),
-                    ..ApiError::with_code(failure.code, failure.message.clone())
-                });
+                let problem = ended.as_ref().err().cloned();
                 let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
                 let line = Step::Outcome {
                     path: tree.clone(),
@@ -112,7 +109,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         && args.all
         && stops_unit.is_none()
     {
-        outcome = outcome.and(Err(Failure::from(silent.clone())));
+        outcome = outcome.and(Err(silent.clone()));
     }
     outcome
 }
@@ -172,7 +169,7 @@ fn select_daemons<'c>(
 
     let trees: Vec<&String> = all.iter().flat_map(|endpoint| &endpoint.daemon.trees).collect();
     if args.trees.is_empty() {
-        let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.error));
+        let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.message));
         let message = format!(
             "cannot choose a woodward to shut down; several are running:{}{silent}",
             listed(&trees)
@@ -189,7 +186,7 @@ fn select_daemons<'c>(
             }
             if let Some(silent) = silent {
                 // The tree may belong to the daemon that does not respond.
-                return Err(Failure::from(silent.clone()));
+                return Err(silent.clone());
             }
             let failure =
                 Failure::usage(format!("cannot shut down {asked}: no such tree is running"));

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::cli::deploy::cluster::Membership;
-use crate::control::client::{Client, Endpoint, replaceable_daemon_pid, routes};
-use crate::control::message::Daemon;
+use crate::control::api::{Daemon, requests};
+use crate::control::client::{Client, Endpoint, IntoRoute, replaceable_daemon_pid};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::accounts;
@@ -73,14 +73,15 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         let membership = Membership::of(&client, endpoint);
         let began = clock::wall();
         wait.waiting_for(format!("the daemon to test {}", file.display()));
-        let asked = client.follow(endpoint, routes::upgrade(&file), |_| Ok(()));
+        let request = requests::Upgrade { file: file.display().to_string() };
+        let asked = client.follow(endpoint, request.read_as(), |_| Ok(()));
         let lives =
-            || client.call(endpoint, routes::about()).is_ok_and(|d| d.pid == endpoint.daemon.pid);
+            || client.call(endpoint, requests::About).is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
             && lives()
         {
             // The daemon refused and keeps running unchanged. The other daemons are still upgraded.
-            left_out(problem.into());
+            left_out(problem);
             continue;
         }
 
@@ -127,7 +128,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 
     // A daemon that does not respond was not upgraded.
     if let Some(silent) = client.silent() {
-        left_out(silent.clone().into());
+        left_out(silent.clone());
     }
     Ok(code)
 }
@@ -135,7 +136,9 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 /// Repeats what the new daemon has logged about variables that services no longer get, and about
 /// one-shots that are no longer retried.
 fn print_takeover_warnings(client: &Client, endpoint: &Endpoint, since: u64) {
-    let events = client.call(endpoint, routes::events("")).unwrap_or_default();
+    let events = client
+        .call_or_warn(endpoint, requests::Events::default(), "the warnings of the new daemon")
+        .unwrap_or_default();
     for event in events.iter().filter(|it| it.at >= since && it.part::<Notice<'_>>().environment) {
         print_stderr(format_args!("warning: {}", printable(&event.text)));
     }
@@ -160,6 +163,6 @@ fn name_other_users(file: &Path) {
 
 /// Waits for the daemon that replaces this one. Returns `None` after `timeout`.
 fn wait_for_new_daemon(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
-    let answers = attempts(POLL_INTERVAL, timeout).map(|()| client.call(endpoint, routes::about()));
+    let answers = attempts(POLL_INTERVAL, timeout).map(|()| client.call(endpoint, requests::About));
     answers.flatten().find(|daemon| daemon.pid != endpoint.daemon.pid)
 }

@@ -13,14 +13,14 @@ use serde_json::Value;
 
 use super::local::Local;
 use super::remote::Remote;
-use crate::control::message::ApiError;
+use crate::control::api::requests::ProgramsAction;
 use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
 use crate::daemon::existing::keeper_of;
 use crate::daemon::trees::absolute;
 use crate::import::supervisord::own::{OwnSettings, expand_home};
 use crate::plan::supervisord::Port;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// A process and its present state.
 pub(super) struct Process {
@@ -97,7 +97,7 @@ impl Server {
         matches!(self.address, Some(Address::Port(..)))
     }
 
-    pub fn connect(&self) -> Result<Connection, ApiError> {
+    pub fn connect(&self) -> Result<Connection, Failure> {
         let local = |socket, takes_any| {
             Local::open(socket, self.file.as_deref(), takes_any)
                 .map(Box::new)
@@ -112,9 +112,7 @@ impl Server {
             Some(address @ Address::Socket(socket)) => match local(Some(socket), true) {
                 // A real supervisord does not have the control API. Only a woodward that is in
                 // trouble has a hint.
-                Err(problem)
-                    if problem.code == Code::TryAgain.number() && problem.hint.is_none() =>
-                {
+                Err(problem) if problem.code == Code::TryAgain && problem.hint.is_none() => {
                     Remote::open(address).map(Connection::Remote)
                 }
                 connection => connection,
@@ -145,7 +143,7 @@ pub(super) enum Connection {
 
 impl Connection {
     /// Returns all processes, sorted by group and name.
-    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
+    pub fn processes(&self) -> Result<Vec<Process>, Failure> {
         match self {
             Connection::Local(local) => local.processes(),
             Connection::Remote(remote) => remote.processes(),
@@ -153,7 +151,7 @@ impl Connection {
     }
 
     /// Returns the processes of the file.
-    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
+    pub fn configured(&self) -> Result<Vec<Configured>, Failure> {
         match self {
             Connection::Local(local) => local.configured(),
             Connection::Remote(remote) => remote.configured(),
@@ -162,7 +160,7 @@ impl Connection {
 
     /// Returns the groups that the file has removed, changed and added, in this order, each with
     /// the word that `reread` prints.
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Failure> {
         match self {
             Connection::Local(local) => local.differences(),
             Connection::Remote(remote) => remote.differences(),
@@ -175,7 +173,7 @@ impl Connection {
         verb: SupervisorctlCommand,
         name: &str,
         processes: &[&Process],
-    ) -> Result<Errors, ApiError> {
+    ) -> Result<Errors, Failure> {
         match self {
             _ if processes.is_empty() => Ok(Errors::new()),
             Connection::Local(local) => local.command(verb, processes),
@@ -184,15 +182,15 @@ impl Connection {
     }
 
     /// Requests `add` or `remove` for a group, or `reload` or `shutdown`.
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
+    pub fn change(&self, action: ProgramsAction) -> Result<(), Failure> {
         match self {
-            Connection::Local(local) => local.change(action, group),
-            Connection::Remote(remote) => remote.change(action, group),
+            Connection::Local(local) => local.change(action),
+            Connection::Remote(remote) => remote.change(action),
         }
     }
 
     /// Returns the PID of supervisord.
-    pub fn pid(&self) -> Result<Value, ApiError> {
+    pub fn pid(&self) -> Result<Value, Failure> {
         match self {
             Connection::Local(local) => {
                 Ok(keeper_of(local.endpoint.daemon.pid.cast_signed()).into())
@@ -206,7 +204,7 @@ impl Connection {
         &self,
         method: &str,
         arguments: &[Value],
-    ) -> Result<Result<Value, RpcFault>, ApiError> {
+    ) -> Result<Result<Value, RpcFault>, Failure> {
         match self {
             Connection::Local(local) => {
                 rpc::call(&Address::Socket(local.endpoint.socket.clone()), method, arguments)

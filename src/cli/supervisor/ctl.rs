@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 
 use super::connection::{Connection, Server};
 use super::{Known, VERSION, find_file, groups, logs, parse_options, print_line, processes};
-use crate::control::message::ApiError;
 use crate::control::rpc;
 use crate::import::direct::asked_here;
 use crate::import::supervisord::own::OwnSettings;
 use crate::plan::supervisord::with_program_names;
-use crate::util::report::{self, Code, print_stderr};
+use crate::util::report::{self, Code, Failure, print_stderr};
 
 const HELP: &str = "\
 Usage: supervisorctl [-c FILE] [-s unix://SOCKET | -s http://HOST:PORT]
@@ -44,7 +43,7 @@ const OPTIONS: [Known; 7] = [
 ];
 
 /// An action, which prints its results and returns the exit code.
-type Action = fn(&Connection, &[&str]) -> Result<u8, ApiError>;
+type Action = fn(&Connection, &[&str]) -> Result<u8, Failure>;
 
 pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     woodward_keeper::first::unblock();
@@ -151,18 +150,18 @@ fn act(server: &Server, line: &str) -> u8 {
             Ok(code) => return code,
             Err(problem) => (1, problem),
         },
-        Err(problem) if problem.code == Code::NotPermitted.number() => (1, problem),
+        Err(problem) if problem.code == Code::NotPermitted => (1, problem),
         // The real supervisorctl has another code for a refused connection than for a missing
         // socket.
         Err(problem) if server.is_port() && unreachable == 7 => (4, problem),
         Err(problem) => (unreachable, problem),
     };
 
-    print_line(format_args!("ERROR: {}", with_program_names(&problem.error)));
+    print_line(format_args!("ERROR: {}", with_program_names(&problem.message)));
     code
 }
 
-fn version(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
+fn version(connection: &Connection, _: &[&str]) -> Result<u8, Failure> {
     match connection {
         Connection::Local(_) => print_line(VERSION),
         Connection::Remote(remote) => {

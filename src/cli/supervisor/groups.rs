@@ -2,9 +2,9 @@
 
 use super::connection::{Configured, Connection, Process, SupervisorctlCommand};
 use super::print_line;
-use crate::control::message::ApiError;
+use crate::control::api::requests::ProgramsAction;
 use crate::control::processes::{full_name, is_running};
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
 
 fn is_in_use(all: &[Process], group: &str) -> bool {
@@ -15,7 +15,7 @@ fn is_active(process: &Process, group: &str) -> bool {
     process.group == group && (is_running(&process.state) || process.state == "STOPPING")
 }
 
-pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Failure> {
     let mut differences = connection.differences()?;
     if differences.is_empty() {
         print_line("No config updates to processes");
@@ -27,7 +27,7 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, ApiError
     Ok(0)
 }
 
-pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     let differences = connection.differences()?;
     let all = connection.processes()?;
     let mut code = 0;
@@ -46,11 +46,11 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, ApiE
 
         if word != "available" {
             stop_group(connection, name)?;
-            connection.change("remove", Some(name))?;
+            connection.change(ProgramsAction::Remove(name.to_string()))?;
             print_line(format_args!("{name}: stopped"));
         }
         if word != "disappeared" {
-            connection.change("add", Some(name))?;
+            connection.change(ProgramsAction::Add(name.to_string()))?;
         }
 
         let done = match word {
@@ -65,7 +65,7 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, ApiE
 
 /// Stops a group before it is removed, so that other clients can see and signal its processes until
 /// they exit.
-fn stop_group(connection: &Connection, name: &str) -> Result<(), ApiError> {
+fn stop_group(connection: &Connection, name: &str) -> Result<(), Failure> {
     let all = connection.processes()?;
     let active: Vec<&Process> = all.iter().filter(|process| is_active(process, name)).collect();
 
@@ -73,7 +73,7 @@ fn stop_group(connection: &Connection, name: &str) -> Result<(), ApiError> {
     connection.command(SupervisorctlCommand::Stop, &format!("{name}:*"), &active).map(drop)
 }
 
-pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     let in_file = connection.configured()?;
     let all = connection.processes()?;
     let mut code = 0;
@@ -84,14 +84,14 @@ pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, ApiErro
         } else if is_in_use(&all, name) || names[..at].contains(name) {
             print_line("ERROR: process group already active");
         } else {
-            connection.change("add", Some(name))?;
+            connection.change(ProgramsAction::Add(name.to_string()))?;
             print_line(format_args!("{name}: added process group"));
         }
     }
     Ok(code)
 }
 
-pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
@@ -102,14 +102,14 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, ApiE
             print_line(format_args!("ERROR: no such process/group: {name}"));
             code = 1;
         } else {
-            connection.change("remove", Some(name))?;
+            connection.change(ProgramsAction::Remove(name.to_string()))?;
             print_line(format_args!("{name}: removed process group"));
         }
     }
     Ok(code)
 }
 
-pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, Failure> {
     let mut in_file = connection.configured()?;
     let all = connection.processes()?;
     in_file.stable_sort_by(|a, b| a.name.cmp(&b.name));
@@ -123,16 +123,16 @@ pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, ApiError>
     Ok(0)
 }
 
-pub(super) fn reload(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
-    connection.change("reload", None)?;
+pub(super) fn reload(connection: &Connection, _: &[&str]) -> Result<u8, Failure> {
+    connection.change(ProgramsAction::Reload)?;
     print_line("Restarted supervisord");
     Ok(0)
 }
 
-pub(super) fn shutdown(connection: &Connection, _: &[&str]) -> Result<u8, ApiError> {
-    match connection.change("shutdown", None) {
+pub(super) fn shutdown(connection: &Connection, _: &[&str]) -> Result<u8, Failure> {
+    match connection.change(ProgramsAction::Shutdown) {
         // A daemon without running programs may exit before it has answered.
-        Err(problem) if problem.code != Code::TryAgain.number() => return Err(problem),
+        Err(problem) if problem.code != Code::TryAgain => return Err(problem),
         _ => print_line("Shut down"),
     }
     Ok(0)

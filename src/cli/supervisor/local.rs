@@ -5,16 +5,15 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
-use crate::control::client::routes::{self, Lines, Route};
-use crate::control::client::{Client, Endpoint};
-use crate::control::message::{ApiError, Step};
+use crate::control::api::requests::ProgramsAction;
+use crate::control::api::{Command, Listing, Step, requests};
+use crate::control::client::{Client, Endpoint, IntoRoute};
 use crate::control::processes::{self, CommandError, Info, description};
 use crate::control::target::{self, Target};
 use crate::import::supervisord::direct::Group;
 use crate::plan::supervisord::with_program_names;
 use crate::record::events::typed::EventData;
-use crate::runtime::supervisord::programs::Listing;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// A connection to the tree of one configuration file.
 pub(super) struct Local {
@@ -32,14 +31,16 @@ impl Local {
         socket: Option<&Path>,
         file: Option<&Path>,
         takes_any: bool,
-    ) -> Result<Local, ApiError> {
+    ) -> Result<Local, Failure> {
         let socket = socket.map(Path::to_owned).or_else(|| Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
 
         let mut found = Vec::new();
         for endpoint in client.endpoints() {
             // The server of native units does not have this endpoint, and runs no such file.
-            let listings = client.call(endpoint, routes::programs("")).unwrap_or_default();
+            let listings = client
+                .call_if_supported(endpoint, requests::Programs::default())?
+                .unwrap_or_default();
             found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
         }
 
@@ -48,7 +49,7 @@ impl Local {
             wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted
         });
         let at = same.or((takes_any && found.len() == 1).then_some(0)).ok_or_else(|| {
-            ApiError::with_code(
+            Failure::new(
                 Code::NoDaemon,
                 "cannot reach supervisord: no woodward runs this configuration file",
             )
@@ -59,14 +60,15 @@ impl Local {
     }
 
     /// Returns the groups that the file has now.
-    fn groups_in_file(&self) -> Result<Vec<Group>, ApiError> {
-        let listings = self
-            .client
-            .call(&self.endpoint, routes::programs(&self.tree).flag("from_file", true))?;
+    fn groups_in_file(&self) -> Result<Vec<Group>, Failure> {
+        let listings = self.client.call(
+            &self.endpoint,
+            requests::Programs { tree: Some(self.tree.clone()), from_file: true },
+        )?;
         Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
     }
 
-    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
+    pub fn configured(&self) -> Result<Vec<Configured>, Failure> {
         let mut all = Vec::new();
         for group in self.groups_in_file()? {
             all.extend(group.processes.into_iter().map(|process| Configured {
@@ -79,13 +81,13 @@ impl Local {
         Ok(all)
     }
 
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Failure> {
         let in_file = self.groups_in_file()?;
         let differences = processes::differences(&self.groups, &in_file);
         Ok(differences.into_iter().map(|(name, word)| (name.to_owned(), word)).collect())
     }
 
-    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
+    pub fn processes(&self) -> Result<Vec<Process>, Failure> {
         let process = |info: Info<'_>| Process {
             group: info.group.to_owned(),
             name: info.process.name.clone(),
@@ -111,13 +113,13 @@ impl Local {
         &self,
         verb: SupervisorctlCommand,
         processes: &[&Process],
-    ) -> Result<Errors, ApiError> {
+    ) -> Result<Errors, Failure> {
         let (command, signal) = match verb {
-            SupervisorctlCommand::Start => ("start", None),
-            SupervisorctlCommand::Stop => ("stop", None),
+            SupervisorctlCommand::Start => (Command::Start, None),
+            SupervisorctlCommand::Stop => (Command::Stop, None),
             // The caller has seen that the processes are running.
             SupervisorctlCommand::Signal(0) => return Ok(Errors::new()),
-            SupervisorctlCommand::Signal(number) => ("signal", Some(number)),
+            SupervisorctlCommand::Signal(number) => (Command::Signal, Some(number)),
         };
 
         let mut names = HashMap::new();
@@ -128,20 +130,20 @@ impl Local {
         }
         let paths: Vec<&str> = processes.iter().map(|it| names[&(&it.group, &it.name)]).collect();
 
-        let mut errors =
-            self.send(|path| routes::command(command, path).optional("signal", signal), &paths)?;
+        let request = requests::ChildCommand { signal, ..requests::ChildCommand::new(command) };
+        let mut errors = self.send(&request, &paths)?;
         let named =
             |(process, path): (&&Process, &str)| Some((process.full_name(), errors.remove(path)?));
         Ok(processes.iter().zip(paths).filter_map(named).collect())
     }
 
-    /// Sends the request of `route` for each path. Returns the error of each one that failed.
+    /// Sends `command` for each path. Returns the error of each one that failed.
     fn send(
         &self,
-        route: impl Fn(&str) -> Route<Lines>,
+        command: &requests::ChildCommand,
         paths: &[&str],
-    ) -> Result<HashMap<String, CommandError>, ApiError> {
-        let request = |path: &&str| (&self.endpoint, route(path));
+    ) -> Result<HashMap<String, CommandError>, Failure> {
+        let request = |path: &&str| (&self.endpoint, command.for_path(path).into_route());
         let unanswered = |path: &&str| {
             ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()))
         };
@@ -165,7 +167,9 @@ impl Local {
                             program_errors.remove(&path).flatten().map(CommandError::Program);
                         if let Some(problem) = problem {
                             let other = || {
-                                CommandError::Other(with_program_names(&problem.error).into_owned())
+                                CommandError::Other(
+                                    with_program_names(&problem.message).into_owned(),
+                                )
                             };
                             errors.insert(path, program.unwrap_or_else(other));
                         }
@@ -180,8 +184,9 @@ impl Local {
 
     /// Requests a change of the groups or of the daemon. It has no timeout, because programs may
     /// take long to stop.
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
-        let route = routes::change_programs(&self.tree, action).optional("group", group);
-        self.client.follow(&self.endpoint, route, |_| Ok(()))
+    pub fn change(&self, action: ProgramsAction) -> Result<(), Failure> {
+        let request =
+            requests::ChangePrograms { tree: self.tree.clone(), action, ..Default::default() };
+        self.client.follow(&self.endpoint, request.read_as(), |_| Ok(()))
     }
 }

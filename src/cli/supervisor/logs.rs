@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::connection::Connection;
 use super::print_line;
 use super::processes::{or_all, select, usage_error};
-use crate::control::client::{Client, MISSING, routes};
-use crate::control::message::ApiError;
+use crate::control::api::requests;
+use crate::control::client::{Client, IntoRoute};
 use crate::control::rpc::RpcFault;
 use crate::record::Line;
-use crate::util::report::{self, Code};
+use crate::util::report::{self, Code, Failure};
 
 /// The number of bytes that `tail` and `maintail` print by default.
 const TAIL_BYTES: usize = 1600;
@@ -24,7 +24,7 @@ fn from_end(bytes: usize) -> Value {
     (-i64::try_from(bytes).unwrap_or(i64::MAX)).into()
 }
 
-pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     if names.is_empty() {
         return usage_error("clear requires a process name", 1);
     }
@@ -55,7 +55,7 @@ pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, ApiEr
     Ok(code)
 }
 
-pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8, Failure> {
     let bytes = match arguments {
         [] | ["-f"] => Some(TAIL_BYTES),
         [option] => option.strip_prefix('-').and_then(|bytes| bytes.parse().ok()),
@@ -70,10 +70,10 @@ pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8
 }
 
 /// Returns the text of a log file from an offset on.
-type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, RpcFault>, ApiError>;
+type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, RpcFault>, Failure>;
 
 /// Prints the last `bytes` of a log file and, if it `follows`, everything that is added.
-fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, ApiError> {
+fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, Failure> {
     let Ok(Value::String(text)) = read(if follows { 0.into() } else { from_end(bytes) })? else {
         print_line(format_args!("{name}: ERROR (no log file)"));
         return Ok(1);
@@ -102,7 +102,7 @@ fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result
     }
 }
 
-pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Failure> {
     let (option, rest) = match arguments {
         [option, rest @ ..] if option.starts_with('-') => (Some(&option[1..]), rest),
         rest => (None, rest),
@@ -157,8 +157,10 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Ap
     }
 
     let bytes = if bytes == 0 { usize::MAX } else { bytes };
-    let route = routes::logs(path).with("file", &stream).with("n", bytes).flag("follow", follows);
-    let from_file = local.client.follow(&local.endpoint, route.read_as(), |json| {
+    let file = requests::OutputStream::named(&stream);
+    let request =
+        requests::Logs { file, n: Some(bytes), follow: follows, ..requests::Logs::of(path) };
+    let from_file = local.client.follow(&local.endpoint, request.read_as(), |json| {
         print_output(&serde_json::from_str::<String>(json).unwrap_or_default());
         report::exit_if_output_closed();
         Ok(())
@@ -170,10 +172,9 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Ap
         }
         // Output such as that to `/dev/stdout` is only in memory, and a file may appear only with
         // the first start.
-        Err(problem)
-            if problem.code == MISSING || follows && problem.code == Code::Failed.number() => {}
+        Err(problem) if problem.code == Code::Usage || follows && problem.code == Code::Failed => {}
         Err(problem) => {
-            print_line(format_args!("{name}: ERROR ({})", problem.error));
+            print_line(format_args!("{name}: ERROR ({})", problem.message));
             return Ok(1);
         }
     }
@@ -182,7 +183,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Ap
     let text_of =
         |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
     if follows {
-        local.client.follow(&local.endpoint, routes::logs(path).following(), |json| {
+        local.client.follow(&local.endpoint, requests::Logs::of(path).following(), |json| {
             print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
             report::exit_if_output_closed();
             Ok(())
@@ -190,7 +191,10 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Ap
         return Ok(0);
     }
 
-    let lines = local.client.call(&local.endpoint, routes::logs(path).with("n", u32::MAX))?;
+    let lines = local.client.call(
+        &local.endpoint,
+        requests::Logs { n: Some(u32::MAX as usize), ..requests::Logs::of(path) },
+    )?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
     print_output(
         &(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"),

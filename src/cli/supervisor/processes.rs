@@ -3,12 +3,12 @@
 
 use super::connection::{Connection, Process, SupervisorctlCommand};
 use super::print_line;
-use crate::control::message::ApiError;
 use crate::control::processes::{
     CommandError, can_be_signalled, full_name, is_running, signal_number,
 };
 use crate::record::events::typed::ProgramError;
 use crate::util::report;
+use crate::util::report::Failure;
 use crate::util::sort::StableSort;
 
 /// The processes that one argument names.
@@ -47,12 +47,12 @@ pub(super) fn or_all<'n>(names: &'n [&'n str]) -> &'n [&'n str] {
     if names.contains(&"all") { &["all"] } else { names }
 }
 
-pub(super) fn usage_error(text: &str, code: u8) -> Result<u8, ApiError> {
+pub(super) fn usage_error(text: &str, code: u8) -> Result<u8, Failure> {
     print_line(format_args!("Error: {text}"));
     Ok(code)
 }
 
-pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     let all = connection.processes()?;
     let mut shown = Vec::new();
     let mut code = 0;
@@ -103,7 +103,7 @@ impl Command<'_> {
         }
     }
 
-    fn run(&self, connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+    fn run(&self, connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
         let mut code = 0;
         for name in or_all(names) {
             let all = connection.processes()?;
@@ -154,7 +154,7 @@ impl Command<'_> {
     }
 }
 
-pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     if names.is_empty() {
         return usage_error("start requires a process name", 2);
     }
@@ -169,7 +169,7 @@ pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, ApiEr
     command.run(connection, names)
 }
 
-pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     if names.is_empty() {
         return usage_error("stop requires a process name", 1);
     }
@@ -184,7 +184,7 @@ pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, ApiErr
     command.run(connection, names)
 }
 
-pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     if names.is_empty() {
         return usage_error("restart requires a process name", 1);
     }
@@ -193,7 +193,7 @@ pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Api
     Ok(if started == 0 { stopped } else { started })
 }
 
-pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, Failure> {
     let Some((signal, names)) = arguments.split_first().filter(|(_, names)| !names.is_empty())
     else {
         return usage_error("signal requires a signal name and a process name", 1);
@@ -215,7 +215,7 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
     command.run(connection, names)
 }
 
-pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, ApiError> {
+pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Failure> {
     if names.is_empty() {
         print_line(connection.pid()?);
         return Ok(0);

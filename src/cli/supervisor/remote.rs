@@ -4,11 +4,11 @@
 use serde_json::Value;
 
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
-use crate::control::message::ApiError;
+use crate::control::api::requests::ProgramsAction;
 use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
 use crate::record::events::typed::ProgramError;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// The codes of supervisord's faults.
 const NO_FILE: i64 = 20;
@@ -40,19 +40,19 @@ fn command_error(fault: RpcFault) -> Option<CommandError> {
 
 impl Remote {
     /// Fails unless a supervisord answers at this address.
-    pub fn open(address: &Address) -> Result<Remote, ApiError> {
+    pub fn open(address: &Address) -> Result<Remote, Failure> {
         let remote = Remote(address.clone());
         remote.ask("getVersion", &[])?;
         Ok(remote)
     }
 
     /// Calls a method of the namespace `supervisor`, and turns a fault into an error.
-    pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, ApiError> {
+    pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, Failure> {
         rpc::call(&self.0, &format!("supervisor.{method}"), arguments)?
-            .map_err(|fault| ApiError::with_code(Code::Failed, fault.text))
+            .map_err(|fault| Failure::new(Code::Failed, fault.text))
     }
 
-    pub fn processes(&self) -> Result<Vec<Process>, ApiError> {
+    pub fn processes(&self) -> Result<Vec<Process>, Failure> {
         let process = |info: &Value| Process {
             group: text(&info["group"]),
             name: text(&info["name"]),
@@ -64,7 +64,7 @@ impl Remote {
         Ok(items(&self.ask("getAllProcessInfo", &[])?).map(process).collect())
     }
 
-    pub fn configured(&self) -> Result<Vec<Configured>, ApiError> {
+    pub fn configured(&self) -> Result<Vec<Configured>, Failure> {
         let configured = |info: &Value| Configured {
             group: text(&info["group"]),
             name: text(&info["name"]),
@@ -74,7 +74,7 @@ impl Remote {
         Ok(items(&self.ask("getAllConfigInfo", &[])?).map(configured).collect())
     }
 
-    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, ApiError> {
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Failure> {
         let lists = self.ask("reloadConfig", &[])?;
         let names = |(at, word): (usize, &'static str)| {
             items(&lists[0][at]).map(move |name| (text(name), word))
@@ -92,7 +92,7 @@ impl Remote {
         verb: SupervisorctlCommand,
         name: &str,
         processes: &[&Process],
-    ) -> Result<Errors, ApiError> {
+    ) -> Result<Errors, Failure> {
         let (method, signal) = match verb {
             SupervisorctlCommand::Start => ("start", None),
             SupervisorctlCommand::Stop => ("stop", None),
@@ -132,12 +132,14 @@ impl Remote {
         Ok(errors)
     }
 
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), ApiError> {
-        let methods: &[&str] = match action {
-            "add" => &["addProcessGroup"],
-            "remove" => &["stopProcessGroup", "removeProcessGroup"],
-            "reload" => &["restart"],
-            _ => &[action],
+    pub fn change(&self, action: ProgramsAction) -> Result<(), Failure> {
+        let (methods, group): (&[&str], _) = match action {
+            ProgramsAction::Add(group) => (&["addProcessGroup"], Some(group)),
+            ProgramsAction::Remove(group) => {
+                (&["stopProcessGroup", "removeProcessGroup"], Some(group))
+            }
+            ProgramsAction::Reload => (&["restart"], None),
+            ProgramsAction::Shutdown => (&["shutdown"], None),
         };
         let arguments = Vec::from_iter(group.map(Value::from));
         for method in methods {

@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 use super::request::{
     RequestError, TIMEOUT, check_length, connect, parse, read_body, send_on, within,
 };
-use crate::control::message::ApiError;
 use crate::control::transport::Connection;
+use crate::util::report::Failure;
 use crate::util::sync::Locked;
 
 /// The idle connections of a client, at most one for each socket. Clones share them.
@@ -31,12 +31,22 @@ struct Idle {
 }
 
 impl Connections {
-    /// Sends a GET request to the daemon at `socket` and parses the JSON response.
-    pub(crate) async fn get<T: DeserializeOwned>(
+    /// Sends a query to the daemon at `socket` and parses the response.
+    #[cfg(feature = "full")]
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        socket: &Path,
+        query: impl super::IntoRoute<Output = T>,
+    ) -> Result<T, Failure> {
+        self.get(socket, &query.into_route().uri).await
+    }
+
+    /// Like [`Connections::call`], for an encoded GET request.
+    pub(super) async fn get<T: DeserializeOwned>(
         &self,
         socket: &Path,
         uri: &str,
-    ) -> Result<T, ApiError> {
+    ) -> Result<T, Failure> {
         let body = self.fetch(socket, uri).await;
         body.and_then(|body| parse(&body)).map_err(|error| error.into_problem(socket))
     }

@@ -4,7 +4,7 @@ use tokio::net::UnixStream;
 
 use super::request::{RequestError, TIMEOUT};
 use super::*;
-use crate::control::message::Daemon;
+use crate::control::api::Daemon;
 
 #[test]
 fn an_unknown_path_reports_the_unresponsive_daemon() {
@@ -50,11 +50,11 @@ fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         connections: Connections::default(),
     };
 
-    let path = |found: Result<(&Endpoint, String), ApiError>| found.map(|(_, path)| path);
+    let path = |found: Result<(&Endpoint, String), Failure>| found.map(|(_, path)| path);
     assert_eq!(path(client.locate("web")).unwrap(), "shop/web");
     assert_eq!(path(client.locate_to_change("shop/web")).unwrap(), "shop/web");
     let problem = path(client.locate_to_change("web")).unwrap_err();
-    assert!(problem.hint.is_some_and(|hint| hint.contains("shop/web")), "{}", problem.error);
+    assert!(problem.hint.is_some_and(|hint| hint.contains("shop/web")), "{}", problem.message);
 
     client.silent = None;
     assert_eq!(path(client.locate_to_change("web")).unwrap(), "shop/web");
@@ -96,13 +96,8 @@ async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
     assert_eq!(endpoints.iter().map(|one| &one.daemon.trees[0]).collect::<Vec<_>>(), ["b"]);
     let silent = silent.unwrap();
     let named: Vec<bool> =
-        silent.error.lines().map(|line| line.ends_with(".sock: silent for 2s")).collect();
-    assert_eq!(
-        (named, silent.code),
-        (vec![true, true], Code::TryAgain.number()),
-        "{}",
-        silent.error
-    );
+        silent.message.lines().map(|line| line.ends_with(".sock: silent for 2s")).collect();
+    assert_eq!((named, silent.code), (vec![true, true], Code::TryAgain), "{}", silent.message);
 }
 
 #[tokio::test]
@@ -118,14 +113,15 @@ async fn a_daemon_exit_during_streaming_is_a_lost_connection() {
             stream.read_buf(&mut Vec::with_capacity(4096)).await.unwrap();
             stream.write_all(answer.as_bytes()).await.unwrap();
         };
-        let (followed, ()) = tokio::join!(follow(Method::GET, &socket, "/v1/logs", &lines), serve);
+        let (followed, ()) =
+            tokio::join!(forward(&socket, requests::Logs::default().following(), &lines), serve);
         let problem = followed.unwrap_err();
         assert!(
-            problem.error.starts_with("lost the connection to the daemon")
+            problem.message.starts_with("lost the connection to the daemon")
                 && problem.hint.is_some(),
             "{problem:?}"
         );
-        assert_eq!(problem.code, Code::TryAgain.number());
+        assert_eq!(problem.code, Code::TryAgain);
     }
 }
 

@@ -12,9 +12,8 @@ use super::condition::in_failsafe_mode;
 use super::status::Foretold;
 use crate::cluster::Handle;
 use crate::cluster::lookup::{is_in_phase, node_of};
-use crate::control::message::ApiError;
 use crate::record::analysis::condition::Report;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -86,7 +85,7 @@ pub(in crate::control) async fn check(
     handle: &Handle,
     request: &Request,
     action: &str,
-) -> Result<(), ApiError> {
+) -> Result<(), Failure> {
     let cleared = async {
         while obstacle(handle, request).is_some() {
             sleep(POLL_INTERVAL).await;
@@ -98,7 +97,7 @@ pub(in crate::control) async fn check(
     }
     match obstacle(handle, request) {
         Some((why, hint)) => {
-            Err(ApiError::with_code(Code::Failed, format!("cannot {action}: {why}")).hint(hint))
+            Err(Failure::new(Code::Failed, format!("cannot {action}: {why}")).hint(hint))
         }
         None => Ok(()),
     }
@@ -106,7 +105,7 @@ pub(in crate::control) async fn check(
 
 /// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them
 /// loses its lease.
-pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, ApiError> {
+pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, Failure> {
     let view = handle.view();
     let me = &view.me;
     let promised = promised_groups(handle);
@@ -132,7 +131,7 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, A
     let mut foreseen = view.foresee(&failing);
     if handle.is_cut_off() && view.pause.is_none() && (promised.is_empty() || foreseen.is_empty()) {
         let error = format!("cannot predict the outcome: {me} cannot reach etcd");
-        return Err(ApiError::with_code(Code::TryAgain, error)
+        return Err(Failure::new(Code::TryAgain, error)
             .hint("repair etcd, or use a node that can reach it"));
     }
 

@@ -5,10 +5,11 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::refusal::{cannot, is_running};
-use crate::control::message::ApiError;
+use crate::control::api::Command;
 use crate::plan::Plan;
 use crate::record::format::is_within;
 use crate::record::state::ChildState;
+use crate::util::report::Failure;
 use crate::util::{fstab, mounts};
 
 /// Returns the mount points of the children at and below `path` that are in the mount table.
@@ -27,7 +28,7 @@ pub(super) fn in_use(
     path: &str,
     followers: &[String],
     rows: impl FnOnce() -> Vec<ChildState>,
-) -> Option<ApiError> {
+) -> Option<Failure> {
     let points = mounted_within(plan, path);
     if points.is_empty() {
         return None;
@@ -47,12 +48,15 @@ pub(super) fn in_use(
     let users: Vec<&str> =
         users.map(|worker| &*worker.path).filter(|it| running.contains(it) && !stops(it)).collect();
     let why = format!("{} is still running on the disk", users.first()?);
-    Some(cannot("stop", path, &why).hint(format!("first run woodward stop {}", users.join(" "))))
+    Some(
+        cannot(Command::Stop, path, &why)
+            .hint(format!("first run woodward stop {}", users.join(" "))),
+    )
 }
 
 /// Returns the error of a stop whose unmount has reported `failure`, or whose disk an earlier stop
 /// has left mounted.
-pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> Option<ApiError> {
+pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> Option<Failure> {
     let why = match failure {
         Some(why) => why,
         // A standby may have a share mounted, and the cluster keeps its own record of failed
@@ -63,5 +67,5 @@ pub(super) fn not_released(plan: &Plan, path: &str, failure: Option<String>) -> 
     let hint = format!(
         "free the disk, then repeat the unmount with woodward start {path} and woodward stop {path}"
     );
-    Some(cannot("stop", path, &why).hint(hint))
+    Some(cannot(Command::Stop, path, &why).hint(hint))
 }

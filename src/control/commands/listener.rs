@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tokio::sync::mpsc::Sender;
 
+use crate::control::api::Step;
 use crate::control::follow::json_line;
-use crate::control::message::Step;
 
 /// The receiver of a command's steps.
 #[derive(Clone)]

@@ -2,29 +2,29 @@
 
 use woodward_engine::effect::ErrorKind;
 
-use crate::control::message::ApiError;
+use crate::control::api::Command;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::State;
 use crate::runtime::verdict::waiting::describe;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// Returns the error of a command.
-pub(super) fn cannot(verb: &str, path: &str, why: &str) -> ApiError {
-    ApiError::with_code(Code::Failed, format!("cannot {verb} {path}: {why}"))
+pub(super) fn cannot(verb: Command, path: &str, why: &str) -> Failure {
+    Failure::new(Code::Failed, format!("cannot {verb} {path}: {why}"))
 }
 
 /// Explains an error from the engine. `failure` is the reason for the last failed start during the
 /// command.
 pub(super) fn of_engine(
-    verb: &str,
+    verb: Command,
     path: &str,
     kind: ErrorKind,
     failure: Option<&str>,
     rows: &[ChildState],
-) -> ApiError {
+) -> Failure {
     match kind {
         ErrorKind::StartFailed => {
             let why = failure.or_else(|| find(rows, path)?.reason.as_deref());
@@ -32,26 +32,25 @@ pub(super) fn of_engine(
         }
         ErrorKind::Held => of_hold(verb, path, rows),
         ErrorKind::Noproc if !path.contains('/') => cannot(verb, path, "the tree is not running"),
-        _ => ApiError { hint: hint(kind, path, rows), ..cannot(verb, path, kind.clause()) },
+        _ => Failure { hint: hint(kind, path, rows), ..cannot(verb, path, kind.clause()) },
     }
 }
 
 /// Reports a job that was started, and whose run has failed.
-pub(super) fn of_failed_run(path: &str, rows: &[ChildState]) -> ApiError {
+pub(super) fn of_failed_run(path: &str, rows: &[ChildState]) -> Failure {
     let result = find(rows, path).and_then(|row| row.reason.as_deref()).unwrap_or("run failed");
-    ApiError::with_code(Code::Failed, format!("{path} was started, but its {result}"))
+    Failure::new(Code::Failed, format!("{path} was started, but its {result}"))
         .hint(format!("woodward logs {path}"))
 }
 
 /// Explains [`ErrorKind::Held`], which stands for any decision that keeps a child down.
-fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> ApiError {
+fn of_hold(verb: Command, path: &str, rows: &[ChildState]) -> Failure {
     // A deploy script's restart must not undo an operator's stop.
-    if verb == "restart" && find(rows, path).is_some_and(|row| !is_running(row)) {
+    if verb == Command::Restart && find(rows, path).is_some_and(|row| !is_running(row)) {
         return cannot(verb, path, "it is stopped").hint(format!("woodward start {path}"));
     }
 
-    let running =
-        find(rows, path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
+    let running = find(rows, path).filter(|row| is_running(row) && verb.starts());
     if let Some(cause) = running.and_then(|row| stuck_dependency(row, rows)) {
         let why = format!("it could not start again, because its dependency {}", describe(&cause));
         return cannot(verb, path, &why).hint(format!("woodward start {}", cause.path));
@@ -67,7 +66,7 @@ fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> ApiError {
 
 /// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run,
 /// which would then start at some later time although the request has failed.
-pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<ApiError> {
+pub(super) fn of_job(verb: Command, path: &str, rows: &[ChildState]) -> Option<Failure> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
     find(rows, parent(path)?).filter(|above| is_running(above))?;
 
@@ -77,11 +76,11 @@ pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<ApiE
 /// Predicts that a child which is down stays down, because its dependency is stopped or parked and
 /// is not among the siblings that the command `starts`.
 pub(super) fn of_blocked(
-    verb: &str,
+    verb: Command,
     path: &str,
     starts: &[String],
     rows: &[ChildState],
-) -> Option<ApiError> {
+) -> Option<Failure> {
     let row = find(rows, path).filter(|row| matches!(row.state, State::Waiting | State::Parked))?;
     let cause = stuck_dependency(row, rows).filter(|cause| cause.state != State::Waiting)?;
 
@@ -89,14 +88,14 @@ pub(super) fn of_blocked(
     (!comes_back).then(|| of_dependency(verb, path, &cause))
 }
 
-fn of_dependency(verb: &str, path: &str, cause: &ChildState) -> ApiError {
+fn of_dependency(verb: Command, path: &str, cause: &ChildState) -> Failure {
     cannot(verb, path, &format!("its dependency {}", describe(cause)))
         .hint(format!("woodward start {}", cause.path))
 }
 
 /// Refuses a command for a tree whose file could not be read at boot. `records` begins with its
 /// root.
-pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<ApiError> {
+pub(super) fn of_invalid_tree(verb: Command, records: &[ChildState]) -> Option<Failure> {
     let root = records.first()?;
     let cause = root.cause().filter(|cause| matches!(cause, Cause::InvalidConfiguration { .. }))?;
     let why = format!("the tree is not loaded: {cause}");
@@ -104,10 +103,10 @@ pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<ApiE
 }
 
 /// Returns an error if a hold further up keeps restarts suspended after a release.
-pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<ApiError> {
+pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<Failure> {
     let held = &nearest_held(rows, parent(path)?)?.path;
     Some(
-        cannot("release", path, &format!("{held} is still held"))
+        cannot(Command::Release, path, &format!("{held} is still held"))
             .hint(format!("woodward release {held}")),
     )
 }

@@ -18,7 +18,7 @@ use super::copy::Replacements;
 use super::install::{Destination, FileSet, Installation, Stored, cannot_write};
 use super::protocol::Revert;
 use super::revert;
-use crate::control::message::ApiError;
+use crate::control::api::ApiError;
 use crate::os::clock;
 use crate::runtime::changes::store::last_rollback;
 use crate::util::atomic_file;

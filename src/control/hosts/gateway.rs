@@ -22,10 +22,9 @@ use tokio::task::JoinHandle;
 use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
 use super::rename;
-use crate::control::json_lines_response;
-use crate::control::message::ApiError;
-use crate::control::params::KEEP_WAITING;
+use crate::control::api::{ApiError, KEEP_WAITING};
 use crate::control::places::Host;
+use crate::control::{json_lines_response, problem_response};
 use crate::net::client::DaemonConnection;
 use crate::net::server::serve_client;
 use crate::util::report::{Code, Failure};
@@ -101,8 +100,8 @@ impl Gateway {
                 }
             }
         }
-        match crate::control::client::together(problems) {
-            Some(problem) => Err(problem.into()),
+        match crate::control::client::together(problems.into_iter().map(Failure::from).collect()) {
+            Some(problem) => Err(problem),
             None => Ok(gateway),
         }
     }
@@ -295,7 +294,7 @@ impl Forwarded {
                 let _ = lines.send(rename::response(&rest, &prefix).into()).await;
             }
         });
-        Ok(response)
+        Ok(response.into_response())
     }
 }
 
@@ -304,6 +303,8 @@ async fn proxy(
     request: extract::Request,
 ) -> Response {
     // With this code, clients show the host's services as unknown instead of hiding them.
-    let unknown = |problem| ApiError { code: Code::TryAgain.number(), ..problem }.into_response();
+    let unknown = |problem: ApiError| {
+        problem_response(&Failure { code: Code::TryAgain, ..problem.into() }).into_response()
+    };
     host.forward(number, request.into_parts().0).await.unwrap_or_else(unknown)
 }

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::bundle::{Bundle, normalize};
 use super::copy::{Exchanged, Replacements};
 use super::staged;
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::ApiError;
+use crate::control::api::{ApiError, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::target;
 use crate::plan::{Plan, diff};
 use crate::runtime::recovery::applied::Applied;
@@ -308,7 +308,7 @@ impl Destination {
         }
 
         if let Some(silent) = client.silent() {
-            return Err(silent.clone());
+            return Err(silent.clone().into());
         }
         // A file without a readable id is invalid, and any daemon can report that.
         let is_unambiguous = client.endpoints().len() == 1 || bundle.id.is_none();
@@ -325,7 +325,7 @@ impl Destination {
 
 /// Returns a daemon's run state and its `trees` setting.
 fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), ApiError> {
-    let settings = client.call(endpoint, routes::settings())?;
+    let settings = client.call(endpoint, requests::Settings)?;
     let path =
         |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
     let run = path("run state").unwrap_or_default();

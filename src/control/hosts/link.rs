@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::Process;
 use super::mux::Mux;
 use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
-use crate::control::message::ApiError;
+use crate::control::api::ApiError;
 use crate::os::clock;
 use crate::record::format::{printable, span};
 use crate::settings::Settings;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::bundle::Bundle;
-use crate::control::message::ApiError;
+use crate::control::api::ApiError;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::RowCondition;
 use crate::record::analysis::problems::ProblemList;

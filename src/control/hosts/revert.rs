@@ -15,7 +15,7 @@ use super::install::{
 };
 use super::protocol::Revert;
 use super::staged::Staged;
-use crate::control::message::ApiError;
+use crate::control::api::ApiError;
 use crate::plan::Plan;
 use crate::plan::files::has_db_name;
 use crate::runtime::changes::store::stored_files;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::bundle::normalize;
 use super::copy::{Listing, Replacement, Replacements};
 use super::install::{FileSet, real_path};
-use crate::control::message::ApiError;
+use crate::control::api::ApiError;
 use crate::tree::Options;
 use crate::tree::named_files::{Hashing, LeftOut};
 use crate::tree::syntax::files::Overlay;

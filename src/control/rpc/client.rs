@@ -13,11 +13,10 @@ use http::{Request, Response, StatusCode, Version, header};
 use serde_json::Value;
 
 use super::{RpcFault, WRONG_PASSWORD, xml};
-use crate::control::message::ApiError;
 use crate::import::supervisord::own::expand_home;
 use crate::net::client::exchange;
 use crate::util::input::limits::RPC_RESPONSE;
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// The time that a server has for accepting a connection, and for its response to a query.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -109,20 +108,20 @@ pub(crate) fn call(
     address: &Address,
     method: &str,
     arguments: &[Value],
-) -> Result<Result<Value, RpcFault>, ApiError> {
+) -> Result<Result<Value, RpcFault>, Failure> {
     let not_supervisord = || {
         let why = format!("the server at {address} was not started as `supervisord`");
-        ApiError::with_code(Code::Failed, format!("cannot call {method}: {why}"))
+        Failure::new(Code::Failed, format!("cannot call {method}: {why}"))
     };
     let is_query = method.starts_with("supervisor.get") || method.starts_with("supervisor.read");
     let response = address.post(xml::write_call(method, arguments), is_query.then_some(TIMEOUT));
     let response = response.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => not_supervisord(),
-        _ => ApiError::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}")),
+        _ => Failure::new(Code::NoDaemon, format!("cannot reach {address}: {error}")),
     })?;
 
     if response.status() == StatusCode::UNAUTHORIZED {
-        return Err(ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD));
+        return Err(Failure::new(Code::NotPermitted, WRONG_PASSWORD));
     }
     xml::read_response(&String::from_utf8_lossy(response.body())).ok_or_else(not_supervisord)
 }

@@ -12,7 +12,6 @@ use crate::control::server::run_blocking;
 use crate::plan::supervisord::{Level, with_program_names};
 use crate::record::view::State;
 use crate::runtime::Who;
-use crate::runtime::changes::Refusal;
 use crate::runtime::supervisord::programs::{GroupChange, Listing};
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::sort::StableSort;
@@ -369,7 +368,7 @@ impl Call<'_> {
     async fn change(&self, change: GroupChange) -> Result<(), RpcFault> {
         let groups = self.server.handle.program_groups();
         let result = groups.change(&self.server.tree, change, self.who.clone()).await;
-        result.map_err(|refusal| FAILED.with(refusal.failure.message))
+        result.map_err(|refusal| FAILED.with(refusal.message))
     }
 
     /// Checks the file, and restarts all programs in the background.
@@ -377,10 +376,10 @@ impl Call<'_> {
         let handle = self.server.handle.clone();
         let reload =
             handle.program_groups().reload(self.server.tree.clone(), self.who.clone()).await;
-        let reload = reload.map_err(|refusal| CANT_REREAD.with(refusal.failure.message))?;
+        let reload = reload.map_err(|refusal| CANT_REREAD.with(refusal.message))?;
 
         spawn(async move {
-            if let Err(Refusal { failure, .. }) = reload.await {
+            if let Err(failure) = reload.await {
                 handle.record().log_activity(Level::Error, &failure.message);
             }
         });

@@ -10,8 +10,8 @@ use super::methods::{
     SPAWN_ERROR, SUCCESS, record,
 };
 use super::{RpcFault, logs};
+use crate::control::api::Step;
 use crate::control::commands::start_or_stop;
-use crate::control::message::Step;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
 use crate::os::clock;
 use crate::record::events::typed::{EventData, ProgramError};
@@ -87,9 +87,8 @@ async fn outcome(mut steps: Receiver<Step>, waits: bool) -> Result<(), CommandEr
             },
             Step::Outcome { problem: None, .. } => return Ok(()),
             Step::Outcome { problem: Some(problem), .. } => {
-                return Err(
-                    program_error.map_or(CommandError::Other(problem.error), CommandError::Program)
-                );
+                return Err(program_error
+                    .map_or(CommandError::Other(problem.message), CommandError::Program));
             }
             _ => {}
         }

@@ -7,15 +7,15 @@ use nix::unistd::{Gid, geteuid};
 use tokio::net::unix::UCred;
 
 use super::{ServerConfig, run_blocking};
-use crate::control::message::ApiError;
-use crate::control::params::Params;
+use crate::control::api::Params;
+use crate::control::api::requests::Requester;
 use crate::control::rpc::WRONG_PASSWORD;
 use crate::os::channels::peer_groups;
 use crate::plan::accounts;
 use crate::plan::supervisord::Socket;
 use crate::record::Who;
 use crate::record::format::{is_within, printable};
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 
 /// Which clients a server admits besides the daemon's user and root.
 #[derive(Clone)]
@@ -68,20 +68,24 @@ pub(super) enum Rights {
     },
 }
 
-/// Returns whether `supervisorctl` could have sent this request. Other endpoints, such as `exec`,
-/// and other parameters, such as `save`, would give a client more power than it has under
-/// supervisord.
-fn is_for_supervisorctl(tree: &str, endpoint: &str, params: &Params) -> bool {
-    let allowed: &[&str] = match endpoint {
-        "/v1" => &[],
-        "/v1/programs" => &["tree", "from_file", "action", "group"],
-        "/v1/logs" => &["path", "n", "follow", "file"],
-        "/v1/start" | "/v1/stop" => &["path"],
-        "/v1/signal" => &["path", "signal"],
-        _ if endpoint.strip_prefix("/v1/status/").is_some_and(|path| is_within(path, tree)) => {
-            &["compact"]
-        }
-        _ => return false,
+/// Which clients may use a route.
+#[derive(Clone, Copy)]
+pub(super) enum Rule {
+    /// Only those with [`Rights::All`].
+    Operators,
+    /// Also those of `supervisorctl`, with no other parameters than these. Another one, such as
+    /// `save`, would give a client more power than it has under supervisord.
+    Supervisorctl(&'static [&'static str]),
+    /// Like [`Rule::Supervisorctl`], if the route's argument is a path in the client's tree.
+    SupervisorctlInOwnTree(&'static [&'static str]),
+}
+
+/// Returns whether `rule` lets the `supervisorctl` of `tree` send a request.
+fn is_for_supervisorctl(tree: &str, rule: Rule, argument: &str, params: &Params) -> bool {
+    let allowed = match rule {
+        Rule::Supervisorctl(allowed) => allowed,
+        Rule::SupervisorctlInOwnTree(allowed) if is_within(argument, tree) => allowed,
+        Rule::SupervisorctlInOwnTree(_) | Rule::Operators => return false,
     };
     let is_allowed = |(name, value): (&str, &str)| match name {
         _ if !allowed.contains(&name) => false,
@@ -109,7 +113,7 @@ pub(in crate::control) struct Peer {
 
 impl Peer {
     /// Decides the rights of a connection's client. Fails if it has none.
-    pub(super) async fn admit(client: Option<UCred>, access: Access) -> Result<Peer, ApiError> {
+    pub(super) async fn admit(client: Option<UCred>, access: Access) -> Result<Peer, Failure> {
         let (uid, gid) = client.map(|client| (client.uid(), client.gid())).unzip();
         let peer = Peer { uid, gid, name: None, rights: None };
         if peer.is_owner_or_root() {
@@ -127,7 +131,7 @@ impl Peer {
         let peer = run_blocking(look_up).await;
         match peer.rights {
             Some(_) => Ok(peer),
-            None if needs_password => Err(ApiError::with_code(Code::NotPermitted, WRONG_PASSWORD)
+            None if needs_password => Err(Failure::new(Code::NotPermitted, WRONG_PASSWORD)
                 .hint("give supervisorctl the username and the password of [unix_http_server]")),
             None => Err(peer.denial("this daemon belongs to another user")),
         }
@@ -140,29 +144,32 @@ impl Peer {
         Some(Peer { uid, gid, name: None, rights: Some(Rights::Supervisorctl { tree }) })
     }
 
-    /// Fails unless the peer's rights cover a request. For a request that `changes` something, the
-    /// returned peer has its name resolved.
-    pub(in crate::control) async fn authorize(
-        self,
-        endpoint: &str,
+    /// Fails unless the peer's rights cover a request to a route with this `rule`.
+    pub(super) fn authorize(
+        &self,
+        rule: Rule,
+        argument: &str,
         params: &Params,
-        changes: bool,
-    ) -> Result<Peer, ApiError> {
+    ) -> Result<(), Failure> {
         match &self.rights {
-            Some(Rights::All) => {}
+            Some(Rights::All) => Ok(()),
             Some(Rights::Supervisorctl { tree })
-                if is_for_supervisorctl(tree, endpoint, params) => {}
+                if is_for_supervisorctl(tree, rule, argument, params) =>
+            {
+                Ok(())
+            }
             _ => {
-                return Err(
-                    self.denial("this socket gives other users only the actions of supervisorctl")
-                );
+                Err(self.denial("this socket gives other users only the actions of supervisorctl"))
             }
         }
+    }
 
-        if !changes || self.name.is_some() {
-            return Ok(self);
+    /// Looks up the peer's name on a thread, for a request that records who has made it.
+    pub(super) async fn with_name(self) -> Peer {
+        if self.name.is_some() {
+            return self;
         }
-        Ok(run_blocking(move || Peer { name: Some(self.name()), ..self.clone() }).await)
+        run_blocking(move || Peer { name: Some(self.name()), ..self.clone() }).await
     }
 
     /// Returns the only tree that the peer may see and control, if it has such a limit.
@@ -173,10 +180,10 @@ impl Peer {
         }
     }
 
-    fn denial(&self, why: &str) -> ApiError {
+    fn denial(&self, why: &str) -> Failure {
         let hint = "run the command as the daemon's user, as root, or as a member of the group in the `socket_group` setting";
 
-        ApiError::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name()))
+        Failure::new(Code::NotPermitted, format!("access denied for {}: {why}", self.name()))
             .hint(hint)
     }
 
@@ -203,13 +210,13 @@ impl Peer {
 
     /// Returns the requester and the reason for a request. A client such as the web console names
     /// the user that it acts for in `by=`.
-    pub(in crate::control) fn requester(&self, params: &mut Params) -> Who {
+    pub(in crate::control) fn requester(&self, Requester { by, text }: Requester) -> Who {
         let own = self.name();
-        let by = match params.take("by").filter(|by| *by != own) {
+        let by = match by.filter(|by| *by != own) {
             Some(by) => format!("{} through {own}", printable(&by)),
             None => own,
         };
-        Who { by, text: params.take("text") }
+        Who { by, text }
     }
 
     /// Returns the login name, or the user ID if there is no name.

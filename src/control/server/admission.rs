@@ -21,13 +21,12 @@ use tokio::time::timeout;
 
 use super::{Access, Peer, ServerConfig, problem_response, run_blocking};
 use crate::control::bind::Listener;
-use crate::control::message::ApiError;
 use crate::control::rpc;
 use crate::net::server::{one_request, serve};
 use crate::runtime::Handle;
 use crate::util::input::limits::RPC_HEADERS;
 use crate::util::quota::{Quota, Ticket, descriptor_limit};
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::task::{boxed, spawn};
 
 /// The time that a client has for beginning its request.
@@ -236,7 +235,7 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
 
     let Some(ticket) = CONNECTIONS.take(Holder::Refusals, MAX_REFUSALS) else { return };
     spawn(async move {
-        let problem = ApiError::with_code(
+        let problem = Failure::new(
             Code::TryAgain,
             "cannot accept the request: too many connections are open",
         )
@@ -247,7 +246,7 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
 }
 
 /// Answers the client's request with `problem`, and closes the connection.
-async fn refuse(stream: UnixStream, problem: ApiError) {
+async fn refuse(stream: UnixStream, problem: Failure) {
     let answer = move |_| std::future::ready(problem_response(&problem));
     let _ = timeout(REFUSAL_TIMEOUT, serve(stream, &one_request(), answer)).await;
 }

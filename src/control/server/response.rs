@@ -6,13 +6,8 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
-use super::Body;
-#[cfg(feature = "full")]
-use super::router::streaming_body;
-use crate::control::message::ApiError;
-#[cfg(not(feature = "full"))]
-use crate::control::small::Body::Stream as streaming_body;
-use crate::util::report::Code;
+use crate::net::server::Body;
+use crate::util::report::{Code, Failure};
 
 pub(crate) type Response = http::Response<Body>;
 
@@ -51,16 +46,16 @@ pub(in crate::control) fn raw_json(status: StatusCode, mut text: Vec<u8>) -> Res
 /// Returns a streaming response of JSON lines, and the channel that feeds its body.
 pub(crate) fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
     let (sender, receiver) = mpsc::channel(MAX_PENDING_BATCHES);
-    (sender, response(StatusCode::OK, "application/x-ndjson", streaming_body(receiver)))
+    (sender, response(StatusCode::OK, "application/x-ndjson", Body::Stream(receiver)))
 }
 
 /// Returns the response for a request that has failed.
-pub(in crate::control) fn problem_response(problem: &ApiError) -> Response {
+pub(crate) fn problem_response(problem: &Failure) -> Response {
     let status = match problem.code {
-        64 if problem.paths.is_empty() => StatusCode::BAD_REQUEST,
-        64 => StatusCode::CONFLICT,
-        75 => StatusCode::SERVICE_UNAVAILABLE,
-        77 => StatusCode::FORBIDDEN,
+        Code::Usage if problem.paths.is_empty() => StatusCode::BAD_REQUEST,
+        Code::Usage => StatusCode::CONFLICT,
+        Code::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
+        Code::NotPermitted => StatusCode::FORBIDDEN,
         _ => StatusCode::UNPROCESSABLE_ENTITY,
     };
     json(status, problem)
@@ -70,7 +65,7 @@ pub(in crate::control) fn problem_response(problem: &ApiError) -> Response {
 pub(in crate::control) fn internal_error(error: &JoinError) -> Response {
     tracing::error!(%error, "internal error while handling a request");
     let problem =
-        ApiError::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
+        Failure::new(Code::Failed, "cannot handle the request: internal error in woodward")
             .hint("please report this bug, with the daemon's standard error");
     json(StatusCode::INTERNAL_SERVER_ERROR, &problem)
 }

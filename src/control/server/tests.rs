@@ -10,9 +10,9 @@ use serde_json::Value;
 use tokio::net::UnixListener;
 
 use super::*;
+use crate::control::api::{Dropped, Step};
 use crate::control::bind::bind;
 use crate::control::client::Client;
-use crate::control::message::{Dropped, Step};
 use crate::control::places::Host;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -20,6 +20,7 @@ use crate::record::view::Row;
 use crate::record::{Line, Record};
 use crate::runtime::Handle;
 use crate::runtime::tests::TestRuntime;
+use crate::util::report::Code;
 use crate::wait;
 
 const TREE: &str = r#"
@@ -218,9 +219,11 @@ fn a_failed_start_returns_its_reason_and_its_own_output() {
     let Some(Step::Outcome { problem: Some(problem), lines, .. }) = steps.last() else {
         panic!("{body}");
     };
-    assert!(problem.error.starts_with("cannot start t/a: ") && problem.error.contains("exit 42"));
+    assert!(
+        problem.message.starts_with("cannot start t/a: ") && problem.message.contains("exit 42")
+    );
     let output: Vec<&str> = lines.iter().map(|line| line.text.as_str()).collect();
-    assert_eq!((problem.code, output), (1, vec!["no device"]));
+    assert_eq!((problem.code, output), (Code::Failed, vec!["no device"]));
 }
 
 #[test]
@@ -345,7 +348,10 @@ fn the_path_selects_the_daemon() {
     assert_eq!(located("x").unwrap(), ("one".to_owned(), "one/x".to_owned()));
     assert_eq!(located("two/a").unwrap(), ("two".to_owned(), "two/a".to_owned()));
     let several = located("a").unwrap_err();
-    assert_eq!((several.code, several.paths), (64, vec!["one/a".to_owned(), "two/a".to_owned()]));
+    assert_eq!(
+        (several.code, several.paths),
+        (Code::Usage, vec!["one/a".to_owned(), "two/a".to_owned()])
+    );
     assert_eq!(located("twoo").unwrap_err().hint.as_deref(), Some("did you mean two?"));
 }
 
@@ -355,11 +361,11 @@ fn the_same_tree_id_in_two_daemons_requires_a_socket() {
     let _one = TestServer::on(&dir.path().join("one.sock"), &tree_of("t", &["a"]));
     let _two = TestServer::on(&dir.path().join("two.sock"), &tree_of("t", &["a"]));
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
-    assert_eq!(problem.code, 64);
+    assert_eq!(problem.code, Code::Usage);
     assert!(
-        problem.error.contains("one.sock") && problem.error.contains("two.sock"),
+        problem.message.contains("one.sock") && problem.message.contains("two.sock"),
         "{}",
-        problem.error
+        problem.message
     );
     assert!(Client::find(Some(&dir.path().join("two.sock")), &host(&[])).is_ok());
 }
@@ -370,15 +376,15 @@ fn without_a_daemon_the_error_lists_the_searched_directories() {
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
     crate::os::tests::wait_for_pending_execs();
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
-    assert_eq!(problem.code, 69);
-    assert!(problem.error.contains(dir.path().to_str().unwrap()), "{}", problem.error);
+    assert_eq!(problem.code, Code::NoDaemon);
+    assert!(problem.message.contains(dir.path().to_str().unwrap()), "{}", problem.message);
     let missing = dir.path().join("missing.sock");
     let problem = Client::find(Some(&missing), &host(&[])).err().unwrap();
     assert_eq!(
-        (problem.code, problem.error.contains("no such socket")),
-        (69, true),
+        (problem.code, problem.message.contains("no such socket")),
+        (Code::NoDaemon, true),
         "{}",
-        problem.error
+        problem.message
     );
 }
 

@@ -18,9 +18,10 @@ use woodward_engine::Time;
 
 use super::frame::{self, Frame};
 use super::local_terminal::{RawMode, is_interactive};
+use super::server::Action;
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
+use crate::control::api::{Request as _, requests};
 use crate::control::client::with_requester;
-use crate::control::message::ApiError;
 use crate::control::places::check_listener;
 use crate::net::client::exchange;
 use crate::os::channels::terminal::WindowSize;
@@ -89,7 +90,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         no_screen: is_sending,
     };
     let mut connection =
-        Connection::open(service, "attach", Frame::json(frame::REQUEST, &request), deadline)?;
+        Connection::open(service, Action::Attach, Frame::json(frame::REQUEST, &request), deadline)?;
 
     let mut client = Client::new(on_terminal, deadline)?;
     client.is_console = true;
@@ -158,7 +159,7 @@ pub(crate) fn exec(service: &Service<'_>, options: ExecOptions) -> Result<u8, Fa
             "cannot run the command: it is longer than {limit} KiB"
         )));
     }
-    let mut connection = Connection::open(service, "exec", request, deadline)?;
+    let mut connection = Connection::open(service, Action::Exec, request, deadline)?;
     let what = format!("finish the command in {}", connection.path);
     match Client::new(on_terminal, deadline)?.run(&mut connection)? {
         Ending::Exit(code) => Ok(code),
@@ -190,7 +191,7 @@ struct Connection {
 impl Connection {
     fn open(
         service: &Service<'_>,
-        verb: &str,
+        action: Action,
         request: Frame,
         deadline: Option<Time>,
     ) -> Result<Connection, Failure> {
@@ -212,13 +213,13 @@ impl Connection {
 
         let left = deadline.map_or(RESPONSE_TIMEOUT, |deadline| deadline.since(clock::now()));
         match connection.handshake(
-            verb,
+            action,
             service.path,
             &request,
             left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT),
         ) {
             Ok(Ok(())) => Ok(connection),
-            Ok(Err(problem)) => Err(problem.into()),
+            Ok(Err(problem)) => Err(problem),
             Err(error) => Err(Failure::new(
                 Code::TryAgain,
                 format!("no response from the daemon at {at}: {error}"),
@@ -229,14 +230,16 @@ impl Connection {
     /// Upgrades the connection and sends the request. The inner error is the daemon's refusal.
     fn handshake(
         &mut self,
-        verb: &str,
+        action: Action,
         path: &str,
         request: &Frame,
         within: Duration,
-    ) -> io::Result<Result<(), ApiError>> {
+    ) -> io::Result<Result<(), Failure>> {
         self.stream.set_read_timeout(Some(within))?;
-        let path: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let uri = format!("/v1/{verb}?path={path}");
+        let uri = match action {
+            Action::Attach => requests::Attach::of(path).uri(),
+            Action::Exec => requests::Exec::of(path).uri(),
+        };
         let response = self.upgrade(with_requester(&uri).unwrap_or(uri), within)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(serde_json::from_slice(response.body())?));
@@ -358,7 +361,7 @@ impl Client {
                     frame::ERRORS => io::stderr().write_all(&frame.payload),
                     frame::EXIT => return Ok(Ending::Exit(frame.parse().map_err(invalid)?)),
                     frame::PROBLEM => {
-                        return Err(frame.parse::<ApiError>().map_err(invalid)?.into());
+                        return Err(frame.parse::<Failure>().map_err(invalid)?);
                     }
                     kind => {
                         match kind {
@@ -441,7 +444,7 @@ impl Client {
             }
             match Connection::open(
                 service,
-                "attach",
+                Action::Attach,
                 Frame::json(frame::REQUEST, request),
                 Some(give_up),
             ) {

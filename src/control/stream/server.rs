@@ -14,7 +14,6 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::frame::{self, Frame};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW};
-use crate::control::message::ApiError;
 use crate::os::channels::terminal::{Nonblocking, WindowSize};
 use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
 use crate::util::report::{Code, Failure};
@@ -177,10 +176,7 @@ impl Session {
         };
         let last = match outcome {
             Ok(code) => Frame::json(frame::EXIT, &code),
-            Err(Abort::Failed(Failure { code, message, hint })) => Frame::json(
-                frame::PROBLEM,
-                &ApiError { hint, ..ApiError::with_code(code, message) },
-            ),
+            Err(Abort::Failed(failure)) => Frame::json(frame::PROBLEM, &failure),
             Err(Abort::Disconnected) => return,
         };
         if writer.send(last).await.is_ok() && writer.0.lock().await.0.shutdown().await.is_ok() {

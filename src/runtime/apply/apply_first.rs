@@ -19,9 +19,10 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::record::format::{self, parent};
 use crate::runtime::Who;
-use crate::runtime::changes::{Refusal, Update};
+use crate::runtime::changes::Update;
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::tree::named_files::{Recorded, list_paths};
+use crate::util::report::Failure;
 use crate::util::secrets::hide;
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
@@ -121,7 +122,7 @@ pub(super) fn refusal_after_steps(
     refused: Refused,
     proposal: &Proposal,
     submitted: &Recorded,
-) -> Refusal {
+) -> Failure {
     let Refused::Hook { tree, command, why } = &refused else { return refused.into() };
     let changed = proposal.named().all_changed_since(submitted);
     let effect = if changed.is_empty() {
@@ -133,9 +134,7 @@ pub(super) fn refusal_after_steps(
 
     let message =
         format!("cannot apply {tree}: `{command}` failed before the apply: {why}; {effect}");
-    let mut refusal = Refusal::from(refused);
-    refusal.failure.message = message;
-    refusal
+    Failure { message, ..refused.into() }
 }
 
 /// The change for which one-shots run.

@@ -15,7 +15,7 @@ use crate::record::events::typed::Notice;
 use crate::runtime::Handle;
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Refusal, Terms, Update, notice};
+use crate::runtime::changes::{Terms, Update, notice};
 use crate::runtime::plans::set::{self, Set};
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::runtime::recovery::boot::{InvalidTree, NextStart};
@@ -148,7 +148,7 @@ impl Batch {
         handle: &Handle,
         vars: &[(String, String)],
         running: &[Arc<Plan>],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let earlier = self.earlier.clone();
         let read = |files: &[PathBuf]| {
             proposal::read_proposals(&earlier, files, vars, running, &handle.saved)
@@ -182,7 +182,7 @@ impl Batch {
                 }
                 Err(why) => {
                     files.pop();
-                    let event = notice("", format!("{id} still cannot start: {}", why.failure));
+                    let event = notice("", format!("{id} still cannot start: {why}"));
                     self.announcements.push(event.with_part(Notice {
                         invalid_tree: Some(id.as_str()),
                         ..Notice::default()
@@ -194,7 +194,7 @@ impl Batch {
     }
 
     /// Reads the trees that `operation` affects. It blocks on the file system.
-    fn read(&mut self, handle: &Handle, operation: Operation) -> Result<(), Refusal> {
+    fn read(&mut self, handle: &Handle, operation: Operation) -> Result<(), Refused> {
         let running = handle.plans();
         match operation {
             Operation::Wanted(Wanted::File(None, vars)) => {
@@ -231,7 +231,7 @@ impl Batch {
             Operation::Remove(tree) => {
                 if source_of(&self.earlier, &tree).is_none() || self.earlier.sources().len() == 1 {
                     let why = "it is already being removed, or it is the only remaining tree";
-                    return Err(Refused::Broken(format!("cannot remove {tree}: {why}")).into());
+                    return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
                 }
                 self.removals.push((tree, None));
             }
@@ -290,7 +290,7 @@ impl Applier<'_> {
         &self,
         operation: Operation,
         terms: Terms,
-    ) -> Result<Batch, Refusal> {
+    ) -> Result<Batch, Refused> {
         self.runtime.wait_for_compared_files().await;
         let earlier = self.runtime.applied.load_full();
         if earlier.sources().is_empty() {
@@ -339,7 +339,7 @@ impl Applier<'_> {
                 && self.runtime.plan_headers().iter().any(|plan| *plan.tree.id == **id)
             {
                 let why = "it is being removed; try again when it has stopped";
-                return Err(Refused::Broken(format!("cannot apply {id}: {why}")).into());
+                return Err(Refused::Broken(format!("cannot apply {id}: {why}")));
             }
         }
 
@@ -373,7 +373,7 @@ impl Applier<'_> {
         &self,
         operation: Operation,
         terms: &Terms,
-    ) -> Result<Vec<Update>, Refusal> {
+    ) -> Result<Vec<Update>, Failure> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
         let Batch { removals, proposals, mut announcements, remarks, data_notes, cause, .. } =
@@ -421,7 +421,7 @@ impl Applier<'_> {
     pub(in crate::runtime) async fn candidates(
         &self,
         batch: &Batch,
-    ) -> Result<Candidates, Refusal> {
+    ) -> Result<Candidates, Failure> {
         let mut trees: Vec<_> =
             batch.removals.iter().map(|(tree, _)| (tree.clone(), Candidate::Remove)).collect();
         let running = self.runtime.plans();

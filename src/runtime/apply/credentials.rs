@@ -12,7 +12,6 @@ use woodward_engine::Gen;
 
 use super::{Applier, Batch, Refused};
 use crate::os::process::credentials::{self, Secrets};
-use crate::runtime::changes::Refusal;
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::util::input::READ_TIMEOUT;
 use crate::util::report::{Code, Failure};
@@ -48,7 +47,7 @@ async fn read(files: Vec<(String, PathBuf)>) -> Result<Secrets, String> {
 
 impl Applier<'_> {
     /// Notes the services with outdated credentials in each proposal that was read from disk.
-    pub(super) async fn compare_credentials(&self, batch: &mut Batch) -> Result<(), Refusal> {
+    pub(super) async fn compare_credentials(&self, batch: &mut Batch) -> Result<(), Refused> {
         for proposal in batch.proposals.iter_mut().filter(|proposal| proposal.is_from_disk) {
             let plan = proposal.plan.clone();
             if plan.workers.iter().all(|worker| worker.credentials.is_empty()) {
@@ -66,7 +65,7 @@ impl Applier<'_> {
                         format!("cannot apply {}: {why}; nothing was changed", installed.path);
                     let failure = Failure::new(Code::Config, message)
                         .hint("restore that file, or remove it from `credentials`");
-                    Refusal::from(failure).of_tree(&plan.tree.id)
+                    Refused::OfTree { tree: plan.tree.id.to_string(), failure }
                 };
                 if installed.are_outdated().await.map_err(refuse)? {
                     proposal.outdated_credentials.push((installed.path, installed.generation));

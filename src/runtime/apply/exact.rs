@@ -2,9 +2,9 @@
 //! no files, so it would start other code under the name of that revision.
 
 use super::{Applier, Batch, Refused};
+use crate::runtime::changes::Revisions;
 use crate::runtime::changes::drift::Drift;
 use crate::runtime::changes::store::Snapshot;
-use crate::runtime::changes::{Refusal, Revisions};
 use crate::tree::named_files::{describe_refused_rollback, list_paths};
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
@@ -94,7 +94,7 @@ fn advice_to_restore(drift: &Drift) -> String {
 impl Applier<'_> {
     /// Compares the files again, because they may have changed while the change waited or its hooks
     /// ran.
-    pub(in crate::runtime) async fn check_exact_files(&self, batch: &Batch) -> Result<(), Refusal> {
+    pub(in crate::runtime) async fn check_exact_files(&self, batch: &Batch) -> Result<(), Failure> {
         for files in batch.exact_files.clone() {
             let (handle, applied) = (self.runtime.clone(), batch.earlier.clone());
             let check = move || {

@@ -10,7 +10,7 @@ use crate::record::events::typed::Notice;
 use crate::runtime::changes::drift::Drift;
 use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Environment, Refusal, Revisions, Terms, notice};
+use crate::runtime::changes::{Environment, Revisions, Terms, notice};
 use crate::runtime::plans::set;
 use crate::tree::named_files::list_paths;
 use crate::util::input;
@@ -78,7 +78,7 @@ impl Batch {
         tree: &str,
         to: Option<u64>,
         running: &[Arc<Plan>],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         self.cause = Cause::Rollback;
         let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
         let target = rollback_target(&ledger, tree, to)?;
@@ -118,7 +118,7 @@ impl Batch {
         revisions: &Revisions,
         only: Option<&str>,
         running: &[Arc<Plan>],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         self.cause = Cause::Undo;
         let stored = revisions.stored();
         let undo = match only {
@@ -169,7 +169,7 @@ impl Batch {
         revision: &Revision,
         command: &str,
         running: &[Arc<Plan>],
-    ) -> Result<Snapshot, Refusal> {
+    ) -> Result<Snapshot, Failure> {
         let number = revision.number;
         let stored = revisions.store().read_snapshot(tree, &revision.configuration.identity);
         let mut snapshot = stored.map_err(|error| {
@@ -227,7 +227,7 @@ impl Batch {
                 && !ledger.only_undoes_failed_apply(revision);
             let names = older.join(", ");
             if needs_choice {
-                return Err(undecided_environment(tree, number, &names, command).into());
+                return Err(undecided_environment(tree, number, &names, command));
             }
 
             let text = format!(

@@ -22,7 +22,7 @@ use crate::plan::{ChildPath, Plan, WorkerPlan, instantiate};
 use crate::record::events::fact::FactLine;
 use crate::record::state::{ChildState, Wanted};
 use crate::record::view::State;
-use crate::runtime::changes::{Refusal, Update, notice};
+use crate::runtime::changes::{Update, notice};
 use crate::runtime::{Who, worker};
 use crate::safe_path;
 use crate::tree::service::environment_file;
@@ -147,12 +147,12 @@ fn describe_image(worker: &WorkerPlan, image: &Image, why: &str) -> String {
     format!("the image {} of {} is not available: {why}", image.name, worker.path)
 }
 
-fn refusal(plan: &Plan, code: Code, what: &str, hint: &str) -> Refusal {
+fn refusal(plan: &Plan, code: Code, what: &str, hint: &str) -> Failure {
     let message = format!("cannot apply {}: {what}; no service was stopped", plan.tree.id);
-    Failure::new(code, hide(&plan.secrets, &message)).hint(hint).into()
+    Failure::new(code, hide(&plan.secrets, &message)).hint(hint)
 }
 
-fn refusal_of_program(plan: &Plan, worker: &WorkerPlan, error: &SpawnError) -> Refusal {
+fn refusal_of_program(plan: &Plan, worker: &WorkerPlan, error: &SpawnError) -> Failure {
     let what = describe_program(worker, error);
     if plan.failover.is_none() {
         return refusal(
@@ -172,7 +172,7 @@ fn refusal_of_program(plan: &Plan, worker: &WorkerPlan, error: &SpawnError) -> R
     refusal(plan, if is_invalid { Code::Config } else { Code::Failed }, &what, hint)
 }
 
-fn refusal_of_image(plan: &Plan, worker: &WorkerPlan, image: &Image, why: &str) -> Refusal {
+fn refusal_of_image(plan: &Plan, worker: &WorkerPlan, image: &Image, why: &str) -> Failure {
     let hint = "correct the name of the image, or pull or build it, and apply again";
     refusal(plan, Code::Failed, &describe_image(worker, image, why), hint)
 }
@@ -245,7 +245,7 @@ impl Applier<'_> {
         id: u64,
         proposal: &Proposal,
         who: &Who,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         if !proposal.has_checked_programs() {
             return Ok(());
         }
@@ -313,7 +313,7 @@ impl Applier<'_> {
         &self,
         proposal: &Proposal,
         forecast: &Forecast,
-    ) -> Result<Vec<FactLine>, Refusal> {
+    ) -> Result<Vec<FactLine>, Failure> {
         if !proposal.has_checked_programs() {
             return Ok(Vec::new());
         }

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::Refused;
 use super::proposal::source_of;
 use super::{Batch, Proposal, Purpose};
 use crate::plan::{Plan, WorkerPlan};
-use crate::runtime::changes::{Refusal, notice};
+use crate::runtime::changes::notice;
 use crate::tree;
 use crate::util::input;
 use crate::util::secrets::hide;
@@ -32,14 +33,14 @@ fn describe_move(old: &WorkerPlan, new: &WorkerPlan) -> Option<String> {
 impl Batch {
     /// Fails if a file is applied from another directory than its tree runs from, and that would
     /// change a service. It blocks on the file system.
-    pub(super) fn check_directories(&self) -> Result<(), Refusal> {
+    pub(super) fn check_directories(&self) -> Result<(), Refused> {
         for Proposal { source, options, .. } in self.proposals.iter().filter(|it| it.is_from_disk) {
             if let Some(running) = source_of(&self.earlier, &source.id)
                 && running.file != source.file
             {
                 let remedy = "make a link to its directory, apply the file through that link, and then move the data, switch the link and apply again";
                 tree::moved::check(&running.file, &source.file, options, remedy)
-                    .map_err(|failure| Refusal::from(failure).of_tree(&source.id))?;
+                    .map_err(|failure| Refused::OfTree { tree: source.id.clone(), failure })?;
             }
         }
         Ok(())

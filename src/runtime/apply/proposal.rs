@@ -11,7 +11,6 @@ use woodward_engine::Gen;
 use super::Refused;
 use super::dropped_limits::{self, DroppedLimits};
 use crate::plan::{ChildPath, Plan, diff, sockets};
-use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
 use crate::runtime::changes::store::Snapshot;
 use crate::runtime::plans::set::{self, LimitChange, Set};
@@ -324,7 +323,7 @@ pub(super) fn read_proposals(
     vars: &[(String, String)],
     running: &[Arc<Plan>],
     saved: &Saved,
-) -> Result<Vec<Proposal>, Refusal> {
+) -> Result<Vec<Proposal>, Failure> {
     let mut proposals = Vec::new();
     let mut broken = Vec::new();
     let mut hints = Vec::new();
@@ -361,7 +360,7 @@ pub(super) fn read_proposals(
         return Ok(proposals);
     }
     let hint = (!hints.is_empty()).then(|| hints.join("\nhint: "));
-    Err(Refusal::from(Failure { code: Code::Config, message: broken.join("\n"), hint }))
+    Err(Failure { hint, ..Failure::new(Code::Config, broken.join("\n")) })
 }
 
 /// Why a tree file cannot be applied.

@@ -9,8 +9,10 @@ use woodward_engine::Reply;
 use super::Waits;
 use crate::plan::diff::Change;
 use crate::runtime::plans::values::ChangedValue;
+use crate::util::report::{Code, Failure};
 
-/// The reason why an apply was refused.
+/// The reason why an apply was refused, for the steps that treat some reasons differently. Clients
+/// get a [`Failure`].
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// The dispatcher is not available.
@@ -73,6 +75,45 @@ pub enum Refused {
     /// The copy of the tree files could not be saved in the run state.
     #[error("cannot apply: cannot save a copy of the tree files: {0}")]
     NotKept(#[from] std::io::Error),
+    /// A check has failed after the files of a tree were read. That is recorded as a revision of the
+    /// tree, so that a rollback after it does not undo the previous deploy.
+    #[error("{failure}")]
+    OfTree {
+        /// The ID of the tree.
+        tree: String,
+        /// The error for the client.
+        failure: Failure,
+    },
+    /// Another check has failed.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Failure {
+        let error = refused.to_string();
+        match refused {
+            Refused::Failed(failure) | Refused::OfTree { failure, .. } => failure,
+            Refused::Closed => Failure::new(Code::TryAgain, error),
+            Refused::Broken(_) => Failure::new(Code::Config, error),
+            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(crate::os::pacemaker::hint_or(format!(
+                "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
+                running.join(", ")
+            ))),
+            Refused::Instance { path, .. } => Failure::new(Code::Config, format!("{error}; nothing was changed"))
+                .hint(format!("fix the template, or run woodward stop {path}")),
+            Refused::Hook { .. } => {
+                Failure::new(Code::Failed, error).hint("fix the cause and apply again")
+            }
+            Refused::Outdated { .. } => Failure::new(Code::Failed, error)
+                .hint("repeat the dry run, check what it shows, and apply with its digest"),
+            Refused::NothingBefore => {
+                Failure::usage(error).hint("to change the configuration, edit the tree file and run woodward apply")
+            }
+            Refused::NotSet { path, .. } => Failure::usage(error).hint(format!("woodward status {path}")),
+            Refused::NotKept(_) => Failure::new(Code::Failed, format!("{error}; nothing was changed")),
+        }
+    }
 }
 
 fn describe_applied(trees: &[String]) -> String {

@@ -133,7 +133,7 @@ async fn no_tree_changes_if_one_tree_is_refused() {
     write("t", 1001, "[failover]\nnodes = [\"h1\", \"h2\"]\ngate = false");
     let apply = Operation::Wanted(Wanted::File(None, Vec::new()));
     let refused = handle.changes().submit(apply, Terms::default()).switched().await.err();
-    let refused = refused.expect("t cannot get a [failover] while it runs").failure.message;
+    let refused = refused.expect("t cannot get a [failover] while it runs").message;
     assert!(
         refused.starts_with("cannot apply t: ") && refused.ends_with("nothing was changed"),
         "{refused}"

@@ -9,7 +9,7 @@ use super::{Applier, Batch, Purpose, Refused, What};
 use crate::plan::Plan;
 use crate::plan::mounts::{MountCheck, first_bare, mountable_line};
 use crate::record::events::fact::FactLine;
-use crate::runtime::changes::{Refusal, notice};
+use crate::runtime::changes::notice;
 use crate::tree::unusable_paths;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
@@ -70,7 +70,7 @@ impl Applier<'_> {
     /// Fails if a service that the change starts or alters has such a path. Another account can
     /// cause that, so the other services can still be deployed, and going back is never
     /// refused.
-    pub(super) async fn check_paths(&self, batch: &Batch) -> Result<(), Refusal> {
+    pub(super) async fn check_paths(&self, batch: &Batch) -> Result<(), Failure> {
         for proposal in batch.proposals.iter().filter(|proposal| proposal.purpose == Purpose::Files)
         {
             let plan = Arc::clone(&proposal.plan);
@@ -86,7 +86,7 @@ impl Applier<'_> {
             if let Some((path, error)) = affected.find_map(|it| errors.get_key_value(&it.path)) {
                 let error = hide(&proposal.plan.secrets, error);
                 let message = format!("cannot apply {path}: {error}; nothing was changed");
-                return Err(Refusal::from(Failure::new(Code::Config, message)));
+                return Err(Failure::new(Code::Config, message));
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machine::Phase;
-use super::{Changes, Environment, Following, Refusal, Terms, Update};
+use super::{Changes, Environment, Following, Terms, Update};
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState, Moment};
@@ -65,8 +65,8 @@ impl SavedRequest {
     }
 }
 
-fn not_applied(why: &str) -> Refusal {
-    Failure::new(Code::TryAgain, format!("cannot apply: {why}; nothing was changed")).into()
+fn not_applied(why: &str) -> Failure {
+    Failure::new(Code::TryAgain, format!("cannot apply: {why}; nothing was changed"))
 }
 
 impl Changes {
@@ -117,10 +117,8 @@ impl Changes {
             // A change that was refused before it could wait again must not leave its services
             // drained.
             if let Err(refusal) = &result {
-                let _ = changes
-                    .runtime
-                    .end_wait(&id, Decision::Cancel(refusal.failure.message.clone()))
-                    .await;
+                let _ =
+                    changes.runtime.end_wait(&id, Decision::Cancel(refusal.message.clone())).await;
             }
             let _ = client.send(Update::Finished(result));
         });
@@ -153,7 +151,7 @@ impl Changes {
         &self,
         id: u64,
         batch: &mut Batch,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         if batch
             .terms()
             .resumes
@@ -179,7 +177,7 @@ impl Changes {
 
     /// Waits for all trees of a change at once. A second call for the same change continues the
     /// first wait.
-    async fn wait_for_busy_services(&self, id: u64, batch: &Batch) -> Result<(), Refusal> {
+    async fn wait_for_busy_services(&self, id: u64, batch: &Batch) -> Result<(), Failure> {
         let terms = batch.terms();
         let request = self.progress.with_pending(id, |pending| pending.saved_request.clone());
         let saved = |request| SavedChange {
@@ -246,7 +244,7 @@ impl Changes {
         id: u64,
         batch: &Batch,
         deferral: &mut Deferral,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let mut examined = HashSet::new();
         let mut is_delayed = false;
         loop {

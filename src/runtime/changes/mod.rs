@@ -58,7 +58,7 @@ use machine::{
     Cause, Change, ChangeFault, ChangeInput, Configuration, Effect, Machine, Order, Origin, Phase,
     Role, Subject, Undo,
 };
-pub(crate) use report::{Outcome, Refusal};
+pub(crate) use report::Outcome;
 pub(crate) use revisions::Revisions;
 use store::Snapshot;
 pub(crate) use store::stored_users;
@@ -126,7 +126,7 @@ struct Pending {
     abort: tokio::sync::watch::Sender<bool>,
     /// What the preparation is waiting for.
     waits_for: Option<String>,
-    refusal: Option<Refusal>,
+    refusal: Option<Failure>,
     /// For a rollback or an undo, the revision that it restores in each tree.
     restores: HashMap<String, u64>,
 }
@@ -475,18 +475,20 @@ impl Changes {
 
         let invalid = operation.as_invalid_revision(&self.runtime.applied.load());
         let checked = match self.applier().read_batch(operation, terms).await {
-            Ok(batch) => {
-                self.applier().candidates(&batch).await.map(|candidates| (batch, candidates))
-            }
-            Err(refusal) => Err(refusal),
+            Ok(batch) => match self.applier().candidates(&batch).await {
+                Ok(candidates) => Ok((batch, candidates)),
+                Err(failure) => Err((failure, None)),
+            },
+            Err(Refused::OfTree { tree, failure }) => Err((failure, Some(tree))),
+            Err(refused) => Err((refused.into(), None)),
         };
         let (batch, (trees, snapshots)) = match checked {
             Ok(checked) => checked,
-            Err(refusal) => {
-                let invalid = if refusal.failure.code == Code::Config { invalid } else { None };
+            Err((refusal, tree)) => {
+                let invalid = if refusal.code == Code::Config { invalid } else { None };
                 let invalid = invalid.or_else(|| {
                     let unknown = Configuration::new(String::new(), Cause::Apply, String::new());
-                    Some((refusal.tree.as_deref()?.to_owned(), unknown))
+                    Some((tree?, unknown))
                 });
                 return self.refuse(id, refusal, invalid).await;
             }
@@ -599,8 +601,8 @@ impl Changes {
         });
     }
 
-    async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {
-        let Failure { code, message, hint } = &refusal.failure;
+    async fn refuse(&self, id: u64, refusal: Failure, invalid: Option<(String, Configuration)>) {
+        let Failure { code, message, hint, .. } = &refusal;
         // Any diagnostics precede the error itself.
         let mut error = message.lines().next_back().unwrap_or_default().to_owned();
         // No client follows an automatic rollback, so its hint would be lost.
@@ -654,9 +656,9 @@ impl Changes {
             self.note_refused_apply(file).await;
         }
 
-        let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
+        let mut result: Result<Vec<Outcome>, Failure> = match (&change.refusal, pending.refusal) {
             (Some(ChangeFault::Refused { .. }), Some(refusal)) => Err(refusal),
-            (Some(fault), _) => Err(report::refusal(fault).into()),
+            (Some(fault), _) => Err(report::refusal(fault)),
             (None, _) => {
                 Ok(change.parts.iter().map(|part| self.outcome(change, part, machine)).collect())
             }
@@ -693,10 +695,10 @@ impl Changes {
                 continue;
             }
             match &mut result {
-                Err(refusal) if refusal.failure.code != Code::Config => {
-                    refusal.failure.message.push_str(&format!("\n{}", release.cause));
-                    if is_apply || refusal.failure.hint.is_none() {
-                        refusal.failure.hint = Some(release.advice);
+                Err(refusal) if refusal.code != Code::Config => {
+                    refusal.message.push_str(&format!("\n{}", release.cause));
+                    if is_apply || refusal.hint.is_none() {
+                        refusal.hint = Some(release.advice);
                     }
                 }
                 // The refusal itself has the error, and the operator is about to correct it.

@@ -6,7 +6,6 @@ use super::store::digest_of;
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{EventData, Marks, Notice};
-use crate::runtime::apply::Refused;
 use crate::util::report::{Code, Failure};
 
 /// The outcome of a change for one tree.
@@ -15,55 +14,6 @@ pub(crate) struct Outcome {
     /// The revision that the change has created or joined.
     pub revision: Option<u64>,
     pub failure: Option<Failure>,
-}
-
-/// Why a change did not take effect.
-#[derive(Debug)]
-pub(crate) struct Refusal {
-    pub failure: Failure,
-    /// The tree that was to be changed, if its files have been read.
-    pub(in crate::runtime) tree: Option<Box<str>>,
-}
-
-impl Refusal {
-    /// Has the refusal recorded as a revision of `tree`, so that a rollback after it does not undo
-    /// the previous deploy.
-    pub(in crate::runtime) fn of_tree(self, tree: &str) -> Refusal {
-        Refusal { tree: Some(tree.into()), ..self }
-    }
-}
-
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Refusal {
-        Refusal { failure, tree: None }
-    }
-}
-
-impl From<Refused> for Refusal {
-    fn from(refused: Refused) -> Refusal {
-        let error = refused.to_string();
-        let failure = match &refused {
-            Refused::Closed => Failure::new(Code::TryAgain, error),
-            Refused::Broken(_) => Failure::new(Code::Config, error),
-            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(crate::os::pacemaker::hint_or(format!(
-                "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
-                running.join(", ")
-            ))),
-            Refused::Instance { path, .. } => Failure::new(Code::Config, format!("{error}; nothing was changed"))
-                .hint(format!("fix the template, or run woodward stop {path}")),
-            Refused::Hook { .. } => {
-                Failure::new(Code::Failed, error).hint("fix the cause and apply again")
-            }
-            Refused::Outdated { .. } => Failure::new(Code::Failed, error)
-                .hint("repeat the dry run, check what it shows, and apply with its digest"),
-            Refused::NothingBefore => {
-                Failure::usage(error).hint("to change the configuration, edit the tree file and run woodward apply")
-            }
-            Refused::NotSet { path, .. } => Failure::usage(error).hint(format!("woodward status {path}")),
-            Refused::NotKept(_) => Failure::new(Code::Failed, format!("{error}; nothing was changed")),
-        };
-        failure.into()
-    }
 }
 
 /// Returns the exit code of a command whose change has this fault.

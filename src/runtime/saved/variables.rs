@@ -7,7 +7,7 @@ use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, 
 use crate::record::events::kinds::EventKind;
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;
-use crate::runtime::changes::{Following, Refusal, Terms};
+use crate::runtime::changes::{Following, Terms};
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::recovery::applied::Source;
 use crate::runtime::{Handle, Who};
@@ -157,9 +157,7 @@ impl Handle {
                     .submit(operation, Terms { who, ..Terms::default() })
                     .switched()
                     .await;
-                applied.map_err(|it| {
-                    format!("cannot use its saved variables: {}", it.failure.message)
-                })?;
+                applied.map_err(|it| format!("cannot use its saved variables: {}", it.message))?;
             }
         }
 
@@ -208,11 +206,11 @@ impl Handle {
         file: Option<&Path>,
         names: &[String],
         terms: Terms,
-    ) -> Result<Following, Refusal> {
+    ) -> Result<Following, Failure> {
         let dry = terms.dry;
         let who = terms.who.clone();
         let cannot = |why: String| {
-            Refusal::from(Refused::Broken(format!("cannot unset {}: {why}", names.join(", "))))
+            Failure::from(Refused::Broken(format!("cannot unset {}: {why}", names.join(", "))))
         };
         let _turn = self.saved.turn.lock().await;
 

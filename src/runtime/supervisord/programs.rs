@@ -13,12 +13,13 @@ use super::ServerReloads;
 use crate::import::supervisord::details::Details;
 use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
 use crate::runtime::apply::{Operation, Refused, Wanted};
-use crate::runtime::changes::{Changes, Refusal, Terms};
+use crate::runtime::changes::{Changes, Terms};
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::runtime::{Handle, Who};
 use crate::safe_path;
 use crate::tree::{self, Files, Options};
 use crate::util::diagnostic::Severity;
+use crate::util::report::Failure;
 use crate::util::task::spawn_blocking;
 
 /// The groups of one tree.
@@ -174,7 +175,7 @@ impl ProgramGroups {
         tree: &str,
         change: GroupChange,
         who: Who,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let is_removal = matches!(change, GroupChange::Remove(_));
         let mut following =
             self.changes.submit(Operation::Groups(tree.to_owned(), change), terms(who));
@@ -193,7 +194,7 @@ impl ProgramGroups {
         &self,
         tree: String,
         who: Who,
-    ) -> Result<impl Future<Output = Result<(), Refusal>> + Send + use<>, Refusal> {
+    ) -> Result<impl Future<Output = Result<(), Failure>> + Send + use<>, Failure> {
         let applied = self.applied.load_full();
         let source = applied.sources().iter().find(|source| source.id == tree).cloned();
         let source = source.ok_or_else(|| not_supervisord(&tree))?;

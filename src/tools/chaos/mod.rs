@@ -17,9 +17,8 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::impact::{CrashImpact, Impact};
-use crate::control::message::ApiError;
+use crate::control::api::{CrashImpact, Impact, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
 use crate::record::analysis::why::Why;
@@ -72,7 +71,7 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         on.push(path);
     }
 
-    let rows = client.call(endpoint, routes::rows(&tree))?;
+    let rows = client.call(endpoint, requests::Status::rows(&tree))?;
     let targets = eligible_targets(&rows, &on);
 
     let mut kinds = args.faults.clone();
@@ -105,8 +104,9 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     }
 
     // Fail before the first fault if the daemon does not allow chaos testing.
-    client.call(endpoint, routes::chaos_processes())?;
-    let last = client.call(endpoint, routes::events(&tree).with("n", 1))?;
+    client.call(endpoint, requests::Processes)?;
+    let last =
+        client.call(endpoint, requests::Events { n: Some(1), ..requests::Events::of(&tree) })?;
 
     let recovery_timeout = u64::try_from(args.timeout.as_millis()).unwrap_or(u64::MAX);
     let mut run = ChaosRun {
@@ -216,8 +216,13 @@ impl ChaosRun<'_> {
         // Derive the start time from the current wall clock, as the daemon does, because the clock
         // may have been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
-        let found =
-            self.client.call(self.endpoint, routes::availability(&self.tree, Some(begin))).ok();
+        let found = self
+            .client
+            .call(
+                self.endpoint,
+                requests::Availability { path: self.tree.clone(), since: Some(begin) },
+            )
+            .ok();
         self.printer.print_summary(&self.checker.violations, found)?;
         Ok(if self.checker.violations.is_empty() { Code::Done } else { Code::Failed })
     }
@@ -234,26 +239,29 @@ impl ChaosRun<'_> {
                 Ok(true)
             }
             // The daemon is restarting.
-            Err(problem) if matches!(problem.code, 69 | 75) => {
+            Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => {
                 let since = *self.unreachable_since.get_or_insert(clock::now().0);
                 if clock::now().0 - since > MAX_DAEMON_ABSENCE {
-                    self.checker
-                        .record_violation(format!("the daemon did not restart: {}", problem.error));
+                    self.checker.record_violation(format!(
+                        "the daemon did not restart: {}",
+                        problem.message
+                    ));
                 }
                 Ok(false)
             }
-            Err(problem) => Err(problem.into()),
+            Err(problem) => Err(problem),
         }
     }
 
-    fn fetch_state(&mut self) -> Result<(Vec<ChildState>, Option<Vec<Members>>), ApiError> {
-        let processes = self.client.call(self.endpoint, routes::chaos_processes())?;
-        let rows = self.client.call(self.endpoint, routes::rows(&self.tree))?;
-        let mut facts = self
-            .client
-            .call(self.endpoint, routes::events(&self.tree).with("n", EVENTS_PER_POLL))?;
+    fn fetch_state(&mut self) -> Result<(Vec<ChildState>, Option<Vec<Members>>), Failure> {
+        let processes = self.client.call(self.endpoint, requests::Processes)?;
+        let rows = self.client.call(self.endpoint, requests::Status::rows(&self.tree))?;
+        let mut facts = self.client.call(
+            self.endpoint,
+            requests::Events { n: Some(EVENTS_PER_POLL), ..requests::Events::of(&self.tree) },
+        )?;
         if facts.len() == EVENTS_PER_POLL && self.checker.is_new(&facts[0]) {
-            facts = self.client.call(self.endpoint, routes::events(&self.tree))?;
+            facts = self.client.call(self.endpoint, requests::Events::of(&self.tree))?;
         }
         for fact in &facts {
             self.checker.check_event(fact);
@@ -273,7 +281,7 @@ impl ChaosRun<'_> {
         }
 
         let Impact { crash, restart, .. } =
-            self.client.call(self.endpoint, routes::impact(&planned.path).read_as()).ok()?;
+            self.client.call(self.endpoint, requests::Impact::of(&planned.path)).ok()?;
         crash.or(Some(CrashImpact { restarts: restart.restarts, stops: restart.stops }))
     }
 
@@ -299,11 +307,17 @@ impl ChaosRun<'_> {
         }
 
         let PlannedFault { n, path, kind, time, pick, .. } = planned;
-        let fault = routes::inject_fault(path, kind.name()).with("time", time).with("pick", pick);
-        let route = fault.with("seed", self.printer.seed()).with("n", n);
+        let request = requests::InjectFault {
+            path: path.clone(),
+            fault: Some(*kind),
+            time: Some(*time),
+            pick: Some(*pick),
+            seed: Some(self.printer.seed()),
+            n: Some(*n),
+        };
 
         let at = clock::now().0;
-        match self.client.call(self.endpoint, route) {
+        match self.client.call(self.endpoint, request) {
             Ok(done) => {
                 self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
@@ -325,11 +339,11 @@ impl ChaosRun<'_> {
                 Ok(())
             }
             // The service or the daemon has gone down since the last poll.
-            Err(problem) if matches!(problem.code, 69 | 75) => {
-                self.printer.fault_skipped(at - self.started_at, planned, &problem.error);
+            Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => {
+                self.printer.fault_skipped(at - self.started_at, planned, &problem.message);
                 Ok(())
             }
-            Err(problem) => Err(problem.into()),
+            Err(problem) => Err(problem),
         }
     }
 
@@ -492,10 +506,10 @@ impl ChaosRun<'_> {
     /// Asks the daemon why `path` last changed. Returns `None` if the daemon has just died; the
     /// final check then queries the next one.
     fn why(&self, path: &str) -> Result<Option<Why>, Failure> {
-        match self.client.call(self.endpoint, routes::why(path)) {
+        match self.client.call(self.endpoint, requests::Why::of(path)) {
             Ok(why) => Ok(Some(why)),
-            Err(problem) if matches!(problem.code, 69 | 75) => Ok(None),
-            Err(problem) => Err(problem.into()),
+            Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => Ok(None),
+            Err(problem) => Err(problem),
         }
     }
 

@@ -15,9 +15,9 @@ use nix::unistd::Pid;
 use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
 use super::wait::{Timeout, WaitMonitor};
-use crate::control::client::{Client, routes};
+use crate::control::api::{Up, requests};
+use crate::control::client::Client;
 use crate::control::cluster::status::{Away, ClusterStatus};
-use crate::control::message::Up;
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::own_process::detach::detach;
@@ -278,8 +278,8 @@ fn describe_standby(target: &Target) -> Option<String> {
     // A node without etcd cannot join, but hears from the owner of a failsafe group.
     let is_settled =
         |status: &ClusterStatus| status.term.is_some() || status.absence == Some(Away::NoStore);
-    let status = client.call(endpoint, routes::cluster_sheet()).ok().filter(is_settled)?;
-    let Up { missing, .. } = client.call(endpoint, routes::up("")).ok()?;
+    let status = client.call(endpoint, requests::Cluster::status()).ok().filter(is_settled)?;
+    let Up { missing, .. } = client.call(endpoint, requests::Up::default()).ok()?;
     let mut places = std::collections::BTreeSet::new();
     for path in &missing {
         let part =

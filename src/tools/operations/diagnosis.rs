@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use crate::control::client::Client;
-use crate::control::client::routes::{self, Route};
+use crate::control::api::requests;
+use crate::control::client::{Client, IntoRoute};
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::clock;
@@ -363,18 +363,21 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
 }
 
 /// Sends a request to the daemon that is starting. There is no answer while it is not listening.
-fn query<T: serde::de::DeserializeOwned>(target: &Target, route: Route<T>) -> Option<T> {
+fn query<T: serde::de::DeserializeOwned>(
+    target: &Target,
+    request: impl IntoRoute<Output = T>,
+) -> Option<T> {
     let client = target.client().ok()?;
-    client.call(client.endpoints().first()?, route).ok()
+    client.call(client.endpoints().first()?, request).ok()
 }
 
 fn rows(target: &Target) -> Vec<ChildState> {
-    query(target, routes::rows("")).unwrap_or_default()
+    query(target, requests::Status::rows("")).unwrap_or_default()
 }
 
 /// Returns the recent output of a service's current run.
 fn output(target: &Target, row: &ChildState) -> Option<Vec<Line>> {
-    let mut lines = query(target, routes::logs(&row.path).with("n", 50))?;
+    let mut lines = query(target, requests::Logs { n: Some(50), ..requests::Logs::of(&row.path) })?;
     lines.retain(|line| line.generation == row.generation);
     Some(lines)
 }

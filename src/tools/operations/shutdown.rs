@@ -14,8 +14,8 @@ use nix::unistd::geteuid;
 
 use super::own_wait;
 use super::wait::{WaitMonitor, attempts};
-use crate::control::client::{Client, Endpoint, routes};
-use crate::control::message::{ApiError, Step};
+use crate::control::api::{Step, requests};
+use crate::control::client::{Client, Endpoint};
 use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
@@ -28,7 +28,7 @@ use crate::record::format::printable;
 use crate::record::state::ChildState;
 use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
-use crate::ui::progress::ProgressPrinter;
+use crate::ui::progress::{Activity, ProgressPrinter};
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure, print_stderr};
 
@@ -109,9 +109,9 @@ pub(crate) fn shut_down_with_progress(
     let exits_soon = || attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| has_exited());
     if let Err(problem) = streamed
         && !has_begun
-        && !(problem.code == Code::TryAgain.number() && exits_soon())
+        && !(problem.code == Code::TryAgain && exits_soon())
     {
-        return stop_unit_instead(problem.into(), unit.map(|(unit, _)| unit), request);
+        return stop_unit_instead(problem, unit.map(|(unit, _)| unit), request);
     }
 
     while !has_exited() {
@@ -198,11 +198,14 @@ fn follow_shutdown(
     has_exited: &dyn Fn() -> bool,
     services: &mut Processes,
     progress: &mut ShutdownProgress,
-) -> Result<(), ApiError> {
+) -> Result<(), Failure> {
     let trees = endpoint.daemon.trees.join(", ");
-    let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
-    let route =
-        routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
+    let mut printer = ProgressPrinter::new(Activity::Shutdown, &trees, true, Style::for_stdout());
+    let shutdown = requests::Operation::Shutdown(requests::Shutdown {
+        when_idle: request.when_idle,
+        wait_id: None,
+        requester: requests::Requester::with_reason(request.message),
+    });
     let wait_for_all_services = || {
         if let Some(wait) = wait {
             wait.waiting_for_paths(&endpoint.socket, Vec::new());
@@ -210,8 +213,8 @@ fn follow_shutdown(
     };
 
     wait_for_all_services();
-    let route = own_wait::cancellable(endpoint, route);
-    let streamed = client.follow_until_exit(endpoint, route, has_exited, &mut |text: &str| {
+    let shutdown = own_wait::cancellable(endpoint, shutdown);
+    let streamed = client.follow_until_exit(endpoint, shutdown, has_exited, &mut |text: &str| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         match &step {
             Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),
@@ -227,7 +230,7 @@ fn follow_shutdown(
         }
         if request.no_wait {
             // The shutdown has begun, so abort the stream instead of waiting for the rest.
-            return Err(ApiError::new(0, ""));
+            return Err(Failure::new(Code::Done, ""));
         }
         if let Step::Fact(fact) = &step {
             request.cut.note(fact);
@@ -247,7 +250,7 @@ fn follow_shutdown(
     // running.
     if streamed.is_ok() && request.when_idle && !progress.has_begun {
         let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
-        return Err(ApiError::with_code(Code::TryAgain, lost).hint("repeat the command"));
+        return Err(Failure::new(Code::TryAgain, lost).hint("repeat the command"));
     }
     streamed
 }

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::wait_messages::WaitMessages;
-use crate::control::client::{self, Client, routes};
-use crate::control::message::{ApiError, Step};
+use crate::control::api::{Step, requests};
+use crate::control::client::{self, Client};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::Roots;
@@ -184,7 +184,7 @@ impl Watcher {
             && matches!(awaited, Awaited::SilentDaemon)
             && let Some(problem) = stays_silent(socket)
         {
-            self.exit(&problem.into());
+            self.exit(&problem);
         }
     }
 
@@ -262,7 +262,11 @@ impl Subject {
 }
 
 fn status(socket: &Path) -> Option<Vec<ChildState>> {
-    Some(block_on(routes::status("").call_within(QUERY_TIMEOUT, socket))?.ok()?.rows)
+    Some(
+        block_on(client::call_within(QUERY_TIMEOUT, socket, requests::Status::default()))?
+            .ok()?
+            .rows,
+    )
 }
 
 /// Describes the first of these services that delays an operation because it is busy.
@@ -272,7 +276,8 @@ fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a ChildState>) -> Option<
 
 /// Describes the first service on another host that delays an operation of this daemon.
 fn describe_remote_delay(socket: &Path) -> Option<Awaited> {
-    let waits = block_on(routes::waits().call_within(QUERY_TIMEOUT, socket))?.ok()?;
+    let waits =
+        block_on(client::call_within(QUERY_TIMEOUT, socket, requests::Waits::default()))?.ok()?;
     let service =
         waits.iter().flat_map(|wait| &wait.services).find(|service| service.host.is_some())?;
 
@@ -305,10 +310,12 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
 }
 
 /// Returns the error to report if the daemon accepts a query and does not answer it.
-fn stays_silent(socket: &Path) -> Option<ApiError> {
+fn stays_silent(socket: &Path) -> Option<Failure> {
     block_on(async {
-        let query =
-            tokio::time::timeout(MAX_SILENCE, routes::about().call_within(Duration::MAX, socket));
+        let query = tokio::time::timeout(
+            MAX_SILENCE,
+            client::call_within(Duration::MAX, socket, requests::About),
+        );
         query.await.err()?;
         Some(client::silent(socket, MAX_SILENCE).await)
     })?

@@ -29,7 +29,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::offline;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
@@ -262,7 +263,7 @@ impl Agent {
         loop {
             if let Ok(client) = Target::any().client()
                 && let Some(daemon) = self.daemon(&client)
-                && let Ok(report) = client.call(daemon, routes::status(&self.id))
+                && let Ok(report) = client.call(daemon, requests::Status::of(&self.id))
             {
                 // A tree that is stopping may have given up. Wait for woodward to exit, which gives
                 // a better reason.
@@ -433,7 +434,7 @@ impl Agent {
     fn describe_stuck_stop(&self) -> String {
         let rows = Target::any().client().ok().and_then(|client| {
             let daemon = self.daemon(&client)?;
-            client.call(daemon, routes::status(&self.id)).ok()
+            client.call(daemon, requests::Status::of(&self.id)).ok()
         });
         let now = clock::wall();
         let zone = clock::zone(clock::wall());

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::tools::{self, run_tool};
+use crate::control::api::requests::{ClusterCommand, ClusterVerb};
 use crate::os::clock;
 use crate::record::format::about;
 use crate::util::report::{Code, Failure};
@@ -10,16 +11,12 @@ use crate::util::report::{Code, Failure};
 /// The lifetime of a move constraint, after which Pacemaker drops it if this command could not.
 const MOVE_LIFETIME: Duration = Duration::from_secs(300);
 
-/// Runs the cluster command `verb`. `get` looks up its parameters by name. `move`, `drain` and
-/// `start` wait up to `timeout` until Pacemaker has no actions left.
-pub fn run_command(
-    verb: &str,
-    get: &dyn Fn(&str) -> Option<String>,
-    timeout: Option<Duration>,
-) -> Result<(), Failure> {
-    let text = |name: &str| get(name).unwrap_or_default();
-    let group = text("group");
-    let node = get("node");
+/// Runs a cluster command. `move`, `drain` and `start` wait up to `timeout` until Pacemaker has no
+/// actions left.
+pub fn run_command(command: &ClusterCommand, timeout: Option<Duration>) -> Result<(), Failure> {
+    let ClusterCommand { verb, group, node, on, requester, .. } = command.clone();
+    let group = group.unwrap_or_default();
+    let named = node.as_deref().unwrap_or_default();
     let settled = || match timeout {
         Some(timeout) => wait_until_idle(timeout),
         None => Ok(()),
@@ -33,7 +30,7 @@ pub fn run_command(
     let on_node: Vec<&str> = node.iter().flat_map(|node| ["--node", node.as_str()]).collect();
 
     match verb {
-        "move" => {
+        ClusterVerb::Move => {
             // The constraint has to be cleared after the move, so even `--no-wait` waits.
             let timeout = timeout.unwrap_or(MOVE_LIFETIME);
             let lifetime = format!("PT{}S", timeout.max(MOVE_LIFETIME).as_secs());
@@ -43,34 +40,34 @@ pub fn run_command(
             // would pin it there.
             moved.and(resource("--clear", &[]))
         }
-        "drain" => {
-            attribute(&["--node", &text("node"), "--name", "standby", "--update", "on"])?;
+        ClusterVerb::Drain => {
+            attribute(&["--node", named, "--name", "standby", "--update", "on"])?;
             settled()
         }
-        "undrain" => attribute(&["--node", &text("node"), "--name", "standby", "--delete"]),
-        "maintenance" => attribute(&[
+        ClusterVerb::Undrain => attribute(&["--node", named, "--name", "standby", "--delete"]),
+        ClusterVerb::Maintenance => attribute(&[
             "--type",
             "crm_config",
             "--name",
             "maintenance-mode",
             "--update",
-            &text("on"),
+            &on.to_string(),
         ]),
-        "forgive" => resource("--cleanup", &on_node),
-        "stop" => {
+        ClusterVerb::Forgive => resource("--cleanup", &on_node),
+        ClusterVerb::Stop => {
             let by =
                 ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
             let by = by.unwrap_or_else(|| format!("uid {}", nix::unistd::getuid()));
-            let reason = get("text").map(|text| format!(": \"{text}\"")).unwrap_or_default();
+            let reason = requester.text.map(|text| format!(": \"{text}\"")).unwrap_or_default();
             tools::set_stop_note(&group, &format!("stopped by {by}{reason}")).map_err(failed)?;
             role("Stopped")
         }
-        "start" => {
+        ClusterVerb::Start => {
             role("Started")?;
             resource("--cleanup", &[])?;
             settled()
         }
-        "confirm" => run("stonith_admin", &["--confirm", &text("node")]),
+        ClusterVerb::Confirm => run("stonith_admin", &["--confirm", named]),
         verb => Err(failed(format!("cannot {verb}: this command is not available with Pacemaker"))
             .hint("see docs/guides/pacemaker.md for the equivalent command")),
     }

@@ -13,7 +13,7 @@ use woodward_engine::Time;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 
-use crate::control::message::Step;
+use crate::control::api::Step;
 use crate::control::resolve;
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
-use crate::control::message::{ApiError, Step};
+use crate::control::api::{Command, Step};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -24,18 +24,42 @@ use crate::util::values::timestamps::Timestamp;
 /// for a slow start.
 const LONG_GAP: u64 = 5000;
 
+/// The request whose progress is printed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Activity {
+    Command(Command),
+    Apply,
+    Shutdown,
+}
+
+impl Activity {
+    fn starts(self) -> bool {
+        matches!(self, Activity::Command(command) if command.starts())
+    }
+}
+
+impl std::fmt::Display for Activity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Activity::Command(command) => command.name(),
+            Activity::Apply => "apply",
+            Activity::Shutdown => "shutdown",
+        })
+    }
+}
+
 /// Formats the daemon's progress messages as text.
 ///
 /// A service gets one line, when it has reached its new state. Supervisors get none. Everything
 /// that goes wrong is printed as it happens.
 pub(crate) struct ProgressPrinter {
-    verb: &'static str,
+    verb: Activity,
     path: String,
     wait: bool,
     style: Style,
     children: BTreeMap<String, Progress>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
-    outcomes: Vec<Option<ApiError>>,
+    outcomes: Vec<Option<Failure>>,
     /// The result for a failover group that is up on another node, which the local row does not
     /// show.
     remote_state: Option<String>,
@@ -79,7 +103,7 @@ enum Withheld {
 }
 
 impl ProgressPrinter {
-    pub(crate) fn new(verb: &'static str, path: &str, wait: bool, style: Style) -> ProgressPrinter {
+    pub(crate) fn new(verb: Activity, path: &str, wait: bool, style: Style) -> ProgressPrinter {
         ProgressPrinter {
             verb,
             path: path.to_owned(),
@@ -113,8 +137,8 @@ impl ProgressPrinter {
                     paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ")
                 };
                 let (doing, does) = match self.verb {
-                    "start" => ("starting", "starts"),
-                    "stop" => ("stopping", "stops"),
+                    Activity::Command(Command::Start) => ("starting", "starts"),
+                    Activity::Command(Command::Stop) => ("stopping", "stops"),
                     // The list includes siblings that cannot start again, because a dependency is
                     // stopped.
                     _ => ("restarting", "affects"),
@@ -187,7 +211,7 @@ impl ProgressPrinter {
                 Failure::new(Code::TryAgain, error).hint("check the result with woodward status")
             );
         }
-        let failed = self.outcomes.into_iter().flatten().map(Failure::from);
+        let failed = self.outcomes.into_iter().flatten();
         let merged = failed.reduce(|first, next| Failure {
             message: first.message + "\n" + &next.message,
             ..first
@@ -302,8 +326,12 @@ impl ProgressPrinter {
                 }
             }
             // The one-shot has not run, because it has run first or because a rollback skips it.
-            EventKind::Done if child.operation.is_none() && self.verb == "apply" => None,
-            EventKind::Done if is_requested && self.verb == "start" && child.withheld.is_none() => {
+            EventKind::Done if child.operation.is_none() && self.verb == Activity::Apply => None,
+            EventKind::Done
+                if is_requested
+                    && self.verb == Activity::Command(Command::Start)
+                    && child.withheld.is_none() =>
+            {
                 let after = child.end(fact.at);
                 let description = format!("done{after}");
                 let summary = format!("finished{after}");
@@ -325,7 +353,7 @@ impl ProgressPrinter {
                 let description = format!("stopped{}{}", child.end(fact.at), describe_stop(fact));
                 let is_clean =
                     !fact.is_failure() && fact.exit().is_some_and(|end| end.error.is_none());
-                let starts_again = matches!(self.verb, "start" | "restart")
+                let starts_again = self.verb.starts()
                     || matches!(child.expected, Some(What::Restart | What::Start));
 
                 if child.is_supervisor {
@@ -363,7 +391,7 @@ impl ProgressPrinter {
         &self,
         path: &str,
         row: Option<&ChildState>,
-        problem: Option<&ApiError>,
+        problem: Option<&Failure>,
         now: u64,
     ) -> String {
         if !self.wait && problem.is_none() {
@@ -371,7 +399,7 @@ impl ProgressPrinter {
         }
         // The row was read before the signal could have had an effect, so it may already be out of
         // date.
-        if self.verb == "signal" && problem.is_none() {
+        if self.verb == Activity::Command(Command::Signal) && problem.is_none() {
             return String::new();
         }
         // An apply that has ended before it reached a tree has only its error.
@@ -384,7 +412,7 @@ impl ProgressPrinter {
 
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);
-        let has_failed_start = problem.is_some() && matches!(self.verb, "start" | "restart");
+        let has_failed_start = problem.is_some() && self.verb.starts();
         let state = match row.state {
             State::Up => match row.pid {
                 Some(pid) if self.has_taken_port || has_failed_start => {
@@ -399,15 +427,19 @@ impl ProgressPrinter {
             },
             // Only a scheduled job is done after a failure.
             State::Done
-                if problem.is_some_and(|problem| problem.code == Code::Failed.number())
-                    && matches!(self.verb, "start" | "restart") =>
+                if problem.is_some_and(|problem| problem.code == Code::Failed)
+                    && self.verb.starts() =>
             {
                 "has failed".to_owned()
             }
             State::Done => "is done".to_owned(),
             // The stop has left something behind, such as a container, which the error names.
-            State::Stopped if self.verb == "stop" && problem.is_some() => return String::new(),
-            State::Stopped if self.verb == "stop" => {
+            State::Stopped
+                if self.verb == Activity::Command(Command::Stop) && problem.is_some() =>
+            {
+                return String::new();
+            }
+            State::Stopped if self.verb == Activity::Command(Command::Stop) => {
                 format!("is stopped; start it again with woodward start {path}")
             }
             State::Stopped => "is stopped".to_owned(),
@@ -428,7 +460,11 @@ impl ProgressPrinter {
             Some(held) if row.state != State::Stopped => format!("; {}", page::held_by(held, zone)),
             _ => String::new(),
         };
-        let released = if self.verb == "release" && row.held.is_none() { "; not held" } else { "" };
+        let released = if self.verb == Activity::Command(Command::Release) && row.held.is_none() {
+            "; not held"
+        } else {
+            ""
+        };
         format!("{path} {state}{held}{released}\n")
     }
 }

@@ -45,7 +45,7 @@ fn row(path: &str, state: State, pid: Option<i32>) -> Row {
     }
 }
 
-fn outcome(row: Row, problem: Option<ApiError>, lines: &[&str]) -> Step {
+fn outcome(row: Row, problem: Option<Failure>, lines: &[&str]) -> Step {
     let line = |text: &&str| Line {
         seq: 1,
         at: NOW,
@@ -64,7 +64,7 @@ fn outcome(row: Row, problem: Option<ApiError>, lines: &[&str]) -> Step {
     }
 }
 
-fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Result<(), Failure>) {
+fn print_steps(verb: Activity, path: &str, steps: &[Step]) -> (String, Result<(), Failure>) {
     let mut printer = ProgressPrinter::new(verb, path, true, Style::plain(true));
     let text = steps.iter().map(|step| printer.step(step, NOW)).collect();
     (text, printer.finish())
@@ -74,11 +74,11 @@ fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Resul
 fn a_failed_start_prints_the_reason_and_last_log_lines() {
     let failed = "start failed: exit 42 before it was ready";
     let problem =
-        ApiError::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
+        Failure::new(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
     let row =
         Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
     let (text, end) = print_steps(
-        "start",
+        Activity::Command(Command::Start),
         "acs/manager",
         &[
             fact(0, "acs/manager", "starting", "starting"),
@@ -112,7 +112,7 @@ fn a_restart_has_one_line_for_each_service() {
     };
 
     let (text, end) = print_steps(
-        "restart",
+        Activity::Command(Command::Restart),
         path,
         &[
             plan,
@@ -141,7 +141,7 @@ fn a_restart_has_one_line_for_each_service() {
 fn a_stop_lists_the_dependents_that_keep_running() {
     let stays_up = vec!["acs/manager".to_owned(), "acs/logging".to_owned()];
     let (text, _) = print_steps(
-        "stop",
+        Activity::Command(Command::Stop),
         "acs/naming",
         &[
             Step::Plan { path: "acs/naming".into(), goes_along: Vec::new(), stays_up, cut: None },
@@ -164,7 +164,7 @@ fn a_stop_lists_the_dependents_that_keep_running() {
 #[test]
 fn a_supervisor_gets_no_line() {
     let (text, _) = print_steps(
-        "start",
+        Activity::Command(Command::Start),
         "t/g",
         &[
             with(fact(0, "t/g", "starting", ""), "supervisor", json!(true)),
@@ -186,9 +186,9 @@ fn a_supervisor_gets_no_line() {
 #[test]
 fn a_failed_restart_reports_the_services_that_stay_down_and_a_crash_after_the_start() {
     let stopped = |at, path| with(fact(at, path, "ended", "ended"), "asked", json!(true));
-    let problem = ApiError::with_code(Code::Failed, "cannot restart t/a");
+    let problem = Failure::new(Code::Failed, "cannot restart t/a");
     let (text, _) = print_steps(
-        "restart",
+        Activity::Command(Command::Restart),
         "t/a",
         &[
             fact(0, "t/b", "asked", ""),
@@ -217,34 +217,38 @@ fn the_run_of_a_job_is_reported_once() {
         fact(901, "t/job", "done", "done"),
         outcome(row("t/job", State::Done, None), None, &[]),
     ];
-    assert_eq!(print_steps("start", "t/job", &steps).0, "t/job is done; finished after 901ms\n");
+    assert_eq!(
+        print_steps(Activity::Command(Command::Start), "t/job", &steps).0,
+        "t/job is done; finished after 901ms\n"
+    );
 }
 
 #[test]
 fn losing_the_daemon_is_reported_as_a_failure() {
-    let (_, end) = print_steps("stop", "t/a", &[fact(0, "t/a", "asked", "")]);
+    let (_, end) =
+        print_steps(Activity::Command(Command::Stop), "t/a", &[fact(0, "t/a", "asked", "")]);
     assert_eq!(end.unwrap_err().code, Code::TryAgain);
 }
 
 #[test]
 fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
     let not_up = |path: &str| {
-        ApiError::with_code(Code::Failed, format!("applied, but not up: {path}"))
-            .hint("woodward why it")
+        Failure::new(Code::Failed, format!("applied, but not up: {path}")).hint("woodward why it")
     };
     let steps = [
         outcome(row("a", State::Up, None), Some(not_up("a/x")), &[]),
         outcome(row("b", State::Up, None), Some(not_up("b/y")), &[]),
         outcome(row("c", State::Up, None), None, &[]),
     ];
-    let (_, end) = print_steps("apply", "a", &steps);
+    let (_, end) = print_steps(Activity::Apply, "a", &steps);
     let failure = Failure::new(Code::Failed, "applied, but not up: a/x\napplied, but not up: b/y");
     assert_eq!(end, Err(failure.hint("woodward why it")));
 }
 
 #[test]
 fn skipped_events_and_failed_stop_commands_are_shown() {
-    let mut printer = ProgressPrinter::new("stop", "t/a", true, Style::plain(true));
+    let mut printer =
+        ProgressPrinter::new(Activity::Command(Command::Stop), "t/a", true, Style::plain(true));
     let steps = [
         fact(0, "t/a", "asked", "asked to stop"),
         Step::skipped(12),
@@ -258,7 +262,7 @@ fn skipped_events_and_failed_stop_commands_are_shown() {
 
 #[test]
 fn an_apply_counts_the_downtime_from_the_stop_unless_a_pool_keeps_serving() {
-    let mut printer = ProgressPrinter::new("apply", "t", true, Style::plain(true));
+    let mut printer = ProgressPrinter::new(Activity::Apply, "t", true, Style::plain(true));
     let steps = [
         fact(0, "t/web", "asked", ""),
         with(

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
+use crate::control::api::Command;
 use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::analysis::condition::{Condition, RowCondition, Status};
@@ -72,11 +73,27 @@ pub enum Sort {
     Restarts,
 }
 
-/// A command that the user has requested for a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActionKind {
+    Command(Command),
+    Why,
+    Incidents,
+}
+
+impl ActionKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            ActionKind::Command(command) => command.name(),
+            ActionKind::Why => "why",
+            ActionKind::Incidents => "incidents",
+        }
+    }
+}
+
+/// What the user has requested for a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// The command: `start`, `stop`, `restart`, `hold`, `release`, `why` or `incidents`.
-    pub command: &'static str,
+    pub kind: ActionKind,
     /// The path of the child.
     pub path: String,
 }
@@ -187,7 +204,12 @@ impl Board {
     /// Returns the start, stop or restart that awaits confirmation.
     pub fn pending_interruption(&self) -> Option<&Action> {
         match &self.mode {
-            Mode::Confirming(action) if matches!(action.command, "start" | "stop" | "restart") => {
+            Mode::Confirming(action)
+                if matches!(
+                    action.kind,
+                    ActionKind::Command(Command::Start | Command::Stop | Command::Restart)
+                ) =>
+            {
                 Some(action)
             }
             _ => None,
@@ -314,7 +336,10 @@ impl Board {
             self.visible_children().get(to.min(last)).map(|child| child.row.path.clone());
 
         let path = self.selected.clone();
-        let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
+        let ask = |command| {
+            path.clone()
+                .map(|path| Mode::Confirming(Action { kind: ActionKind::Command(command), path }))
+        };
         let next_mode = match key {
             KeyCode::Esc if self.problems_only || !self.filter.is_empty() => {
                 self.problems_only = false;
@@ -336,17 +361,23 @@ impl Board {
             KeyCode::Char('q') | KeyCode::F(10) | KeyCode::Esc => Some(Mode::Quit),
             KeyCode::Char('/') | KeyCode::F(3) => Some(Mode::Searching),
             KeyCode::Char('\\') | KeyCode::F(4) => Some(Mode::Filtering),
-            KeyCode::Char('s') => ask("start"),
-            KeyCode::Char('x') | KeyCode::F(9) => ask("stop"),
-            KeyCode::Char('r') => ask("restart"),
+            KeyCode::Char('s') => ask(Command::Start),
+            KeyCode::Char('x') | KeyCode::F(9) => ask(Command::Stop),
+            KeyCode::Char('r') => ask(Command::Restart),
             KeyCode::Char('h') => {
                 let is_held = |child: &ChildRow| {
                     Some(&child.row.path) == path.as_ref() && child.row.held.is_some()
                 };
-                ask(if self.children.iter().any(is_held) { "release" } else { "hold" })
+                ask(if self.children.iter().any(is_held) {
+                    Command::Release
+                } else {
+                    Command::Hold
+                })
             }
-            KeyCode::Char('i') => return path.map(|path| Action { command: "incidents", path }),
-            KeyCode::Enter => return path.map(|path| Action { command: "why", path }),
+            KeyCode::Char('i') => {
+                return path.map(|path| Action { kind: ActionKind::Incidents, path });
+            }
+            KeyCode::Enter => return path.map(|path| Action { kind: ActionKind::Why, path }),
             _ => None,
         };
 
@@ -474,7 +505,7 @@ mod tests {
     fn an_action_requires_confirmation() {
         let mut board = board();
         board.press(KeyCode::End);
-        let action = Action { command: "restart", path: "t/b".to_owned() };
+        let action = Action { kind: ActionKind::Command(Command::Restart), path: "t/b".to_owned() };
         assert_eq!(board.press(KeyCode::Char('r')), None);
         assert_eq!(board.mode, Mode::Confirming(action.clone()));
         assert_eq!(board.press(KeyCode::Char('n')), None);

@@ -11,18 +11,17 @@ use tokio::time::{Instant, timeout_at};
 
 use super::board::ChildRow;
 use super::{DaemonLocator, REFRESH_INTERVAL};
-use crate::control::client::routes;
-use crate::control::message::ApiError;
+use crate::control::api::{ChildUsage, requests};
+use crate::control::client;
 use crate::control::offline::{self, LastKnown};
-use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::analysis::condition::{Report, RowFault, Status};
 use crate::record::analysis::problems::{OpenProblem, ProblemList};
-use crate::util::report::Code;
+use crate::util::report::{Code, Failure};
 use crate::util::task::spawn;
 
 /// A daemon's status and usage, the time of the response in microseconds, and its open problems.
-type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), ApiError>;
+type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), Failure>;
 
 pub struct DaemonPoller<'p> {
     locator: &'p DaemonLocator,
@@ -48,14 +47,14 @@ struct DaemonState {
     /// Its open problems. While it does not answer, that is the problem of each of its trees.
     open_problems: ProblemList,
     /// The error of its last query, if that failed.
-    problem: Option<ApiError>,
+    problem: Option<Failure>,
 }
 
 impl DaemonState {
     /// Notes that a query has failed. The problems of a daemon that has exited come from its
     /// history.
-    fn fail(&mut self, problem: ApiError) {
-        if problem.code != Code::TryAgain.number() {
+    fn fail(&mut self, problem: Failure) {
+        if problem.code != Code::TryAgain {
             self.open_problems = ProblemList::default();
         } else if self.problem.is_none() {
             let trees = self
@@ -136,7 +135,7 @@ impl<'p> DaemonPoller<'p> {
 
     fn merge_results(&mut self, sockets: &[PathBuf]) -> (Vec<ChildRow>, Option<String>) {
         let daemons = || sockets.iter().filter_map(|socket| self.by_socket.get(socket));
-        let is_silent = |problem: &&ApiError| problem.code == Code::TryAgain.number();
+        let is_silent = |problem: &&Failure| problem.code == Code::TryAgain;
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
 
         // Hide the children of a daemon that has exited, but keep those of one that is only
@@ -153,11 +152,11 @@ impl<'p> DaemonPoller<'p> {
         };
         let mut found: Vec<ChildRow> = present.flat_map(shown).collect();
 
-        let mut daemon_error = problems().find(is_silent).map(|problem| problem.error.clone());
+        let mut daemon_error = problems().find(is_silent).map(|problem| problem.message.clone());
         if found.is_empty() && daemon_error.is_none() {
-            daemon_error = problems().next().map(|problem| problem.error.clone());
+            daemon_error = problems().next().map(|problem| problem.message.clone());
             if sockets.is_empty() {
-                daemon_error = self.locator.client().err().map(|problem| problem.error);
+                daemon_error = self.locator.client().err().map(|problem| problem.message);
             }
         }
 
@@ -187,13 +186,13 @@ impl<'p> DaemonPoller<'p> {
 }
 
 async fn query_daemon(socket: PathBuf) -> PollResult {
-    let rows = routes::status("").call(&socket).await?;
-    // The small build has no usage endpoint.
-    let usage = routes::usage().call(&socket).await.unwrap_or_default();
+    let rows = client::call(&socket, requests::Status::default()).await?;
+    let usage = client::call(&socket, requests::Usage::default()).await;
+    let usage = client::if_supported(usage)?.unwrap_or_default();
     let sampled = clock::now().0 * 1000;
 
-    let response = routes::problems().call(&socket).await;
-    let problems = response.unwrap_or_else(|_| ProblemList::derive(&rows, clock::wall()));
+    let response = client::if_supported(client::call(&socket, requests::Problems).await)?;
+    let problems = response.unwrap_or_else(|| ProblemList::derive(&rows, clock::wall()));
     Ok(((rows, usage, sampled), problems))
 }
 

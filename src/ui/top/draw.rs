@@ -316,7 +316,7 @@ fn bottom_lines(board: &Board, width: usize) -> Vec<Line<'static>> {
             let consequences =
                 board.pending_interruption().map(|_| style::wrap(consequences, width.max(1)));
             let question =
-                style::wrap(&format!("{} {}? y/n", action.command, action.path), width.max(1));
+                style::wrap(&format!("{} {}? y/n", action.kind.name(), action.path), width.max(1));
             let consequences =
                 consequences.into_iter().flatten().map(|line| Line::from(line).yellow());
             return consequences

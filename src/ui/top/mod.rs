@@ -30,7 +30,6 @@ use self::board::{Action, Board, ChildRow, Mode};
 use self::daemons::DaemonPoller;
 use super::style::Style;
 use crate::control::client::Client;
-use crate::control::message::ApiError;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::record::Line;
@@ -52,7 +51,7 @@ impl DaemonLocator {
         self.socket.clone().map_or_else(|| self.host.sockets(), |socket| vec![socket])
     }
 
-    fn client(&self) -> Result<Client, ApiError> {
+    fn client(&self) -> Result<Client, Failure> {
         Client::find(self.socket.as_deref(), &self.host)
     }
 }
@@ -170,7 +169,8 @@ fn run_event_loop(
                 {
                     board.show_message(vec![format!(
                         "{} {}: waiting for the daemon",
-                        action.command, action.path
+                        action.kind.name(),
+                        action.path
                     )]);
                     spawn_action(
                         locator.clone(),

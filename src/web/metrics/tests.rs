@@ -35,10 +35,7 @@ fn responses(path: &str) -> Told {
     };
     Told {
         all: vec![answer],
-        silent: Some(ApiError::with_code(
-            Code::TryAgain,
-            "cannot hear from another\nnor from a third",
-        )),
+        silent: Some(Failure::new(Code::TryAgain, "cannot hear from another\nnor from a third")),
     }
 }
 

@@ -11,6 +11,7 @@ use woodward_engine::Time;
 use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Connection, as_json};
+use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
 use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
 use crate::control::cluster::status::{ClusterStatus, Part};
 use crate::control::target::Target;
@@ -163,10 +164,14 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
 
     let before = connection.status.group(&group).cloned();
     let verdicts = connection.report();
-    let query =
-        [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
+
     expect_handover(&connection, std::slice::from_ref(&group));
-    submit(&connection, "move", &query, &args.request.message)?;
+    connection.submit(ClusterCommand {
+        node: node.clone(),
+        now: args.now,
+        requester: Requester::with_reason(args.request.message.as_deref()),
+        ..ClusterCommand::for_group(ClusterVerb::Move, &group)
+    })?;
 
     // A move to the node that the group is on takes back the request that was pending.
     let withdraws_request = before
@@ -294,12 +299,11 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let before = connection.status.clone();
     let verdicts = connection.report();
     expect_handover(&connection, &moved);
-    submit(
-        &connection,
-        "drain",
-        &[("node", Some(&node)), ("now", args.now.then_some("true"))],
-        &args.request.message,
-    )?;
+    connection.submit(ClusterCommand {
+        now: args.now,
+        requester: Requester::with_reason(args.request.message.as_deref()),
+        ..ClusterCommand::for_node(ClusterVerb::Drain, &node)
+    })?;
 
     connection.report_busy_services(&monitor);
     if args.wait.no_wait {
@@ -490,7 +494,7 @@ pub(super) fn refuse_while_unfenced(status: &ClusterStatus, action: &str) -> Res
 pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let node = connection.resolve_node(&args.node)?;
-    submit(&connection, "undrain", &[("node", Some(&node))], &None)?;
+    connection.submit(ClusterCommand::for_node(ClusterVerb::Undrain, &node))?;
     print_result(&mut connection, &args.output, &format!("{node} may run groups again"))
 }
 
@@ -498,8 +502,12 @@ pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
 pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.request.output.target)?;
     let on = args.on == "on";
-    let flag = if on { "true" } else { "false" };
-    submit(&connection, "maintenance", &[("on", Some(flag))], &args.request.message)?;
+
+    connection.submit(ClusterCommand {
+        on,
+        requester: Requester::with_reason(args.request.message.as_deref()),
+        ..ClusterCommand::new(ClusterVerb::Maintenance)
+    })?;
     let text = if on {
         "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
     } else {
@@ -513,7 +521,10 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let group = connection.resolve_group(&args.group)?;
     let node = args.node.as_deref().map(|node| connection.resolve_node(node)).transpose()?;
-    submit(&connection, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
+    connection.submit(ClusterCommand {
+        node: node.clone(),
+        ..ClusterCommand::for_group(ClusterVerb::Forgive, &group)
+    })?;
     let nodes = node.unwrap_or_else(|| "every node".to_owned());
     let text = format!(
         "{group} may run on {nodes} again; if a cleanup had failed, you vouch that its disk is released"
@@ -525,7 +536,7 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
 pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let Some(node) = &args.node else {
-        submit(&connection, "restored", &[], &None)?;
+        connection.submit(ClusterCommand::new(ClusterVerb::Restored))?;
         return print_result(
             &mut connection,
             &args.output,
@@ -533,7 +544,7 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
         );
     };
     let node = connection.resolve_node(node)?;
-    submit(&connection, "confirm", &[("node", Some(&node))], &None)?;
+    connection.submit(ClusterCommand::for_node(ClusterVerb::Confirm, &node))?;
     print_result(
         &mut connection,
         &args.output,
@@ -558,19 +569,6 @@ pub(super) fn is_settled(part: &Part) -> bool {
         Some(_) => false,
         None => part.node.is_none(),
     }
-}
-
-/// Sends a command to the backend. Parameters without a value are left out, and `message` is the
-/// operator's reason.
-pub fn submit(
-    connection: &Connection,
-    command: &str,
-    query: &[(&str, Option<&str>)],
-    message: &Option<String>,
-) -> Result<(), Failure> {
-    let words = query.iter().copied().chain([("text", message.as_deref())]);
-    let words: Vec<(&str, &str)> = words.filter_map(|(name, value)| Some((name, value?))).collect();
-    connection.send_command(command, &words)
 }
 
 /// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::act::{OutputArgs, RequestArgs, poll_until, print_result, submit};
+use super::act::{OutputArgs, RequestArgs, poll_until, print_result};
 use super::{Connection, as_json};
 use crate::cluster::fence_checks::{FenceCheck, can_fence};
-use crate::control::client::routes;
+use crate::control::api::requests;
+use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
 use crate::control::cluster::status::{ClusterStatus, Seen};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, wrap};
@@ -57,15 +58,22 @@ pub struct FenceArgs {
 pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.request.output.target)?;
     if args.on == "off" {
-        submit(&connection, "maintenance", &[("on", Some("false"))], &None)?;
+        connection.submit(ClusterCommand {
+            on: false,
+            ..ClusterCommand::new(ClusterVerb::Maintenance)
+        })?;
         return print_result(
             &mut connection,
             &args.request.output,
             "the pause has ended: automatic failover is active again",
         );
     }
-    let lasts = args.lasts.as_millis().to_string();
-    submit(&connection, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
+
+    connection.submit(ClusterCommand {
+        lasts: Some(args.lasts),
+        requester: Requester::with_reason(args.request.message.as_deref()),
+        ..ClusterCommand::new(ClusterVerb::Pause)
+    })?;
     let all = poll_until(&mut connection, PROPAGATION_TIME, |cluster_status| {
         unpaused_nodes(cluster_status, args.lasts).is_empty().then_some(())
     })?;
@@ -96,7 +104,7 @@ fn unpaused_nodes(cluster_status: &ClusterStatus, lasts: Duration) -> Vec<String
 pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let node = connection.resolve_node(&args.node)?;
-    submit(&connection, "remove", &[("node", Some(&node))], &None)?;
+    connection.submit(ClusterCommand::for_node(ClusterVerb::Remove, &node))?;
     let gone = poll_until(&mut connection, PROPAGATION_TIME, |cluster_status| {
         let known = cluster_status
             .node(&node)
@@ -114,7 +122,7 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
 pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let connection = Connection::find(&args.target)?;
     let node = connection.resolve_node(&args.node)?;
-    let Some(checks) = connection.get(routes::test_fence_agents(&node))? else {
+    let Some(checks) = connection.get(requests::TestFenceAgents { node: node.clone() })? else {
         let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
         return Err(Failure::new(Code::Failed, message)
             .hint("check them with `crm_mon` or `stonith_admin --list=NODE`"));

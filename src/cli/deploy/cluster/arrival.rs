@@ -6,7 +6,7 @@ use woodward_engine::Time;
 use super::Connection;
 use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
 use crate::cluster::starts::VERDICT_DELAY;
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::status::Part;
 use crate::os::clock;
@@ -33,7 +33,7 @@ pub(super) fn await_services(
 
     for () in attempts(POLL_INTERVAL, end.since(began)) {
         // Pacemaker's resource agent has judged the start already.
-        let Some(report) = connection.get(routes::cluster())? else { return Ok(()) };
+        let Some(report) = connection.get(requests::Cluster)? else { return Ok(()) };
         let is_overdue = clock::now() > began + VERDICT_DELAY;
 
         let mut pending = Vec::new();

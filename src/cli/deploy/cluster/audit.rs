@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::as_json;
 use crate::cluster::audit::{Audit, NodeLog, audit, nodes};
-use crate::control::client::{Client, routes};
+use crate::control::api::requests;
+use crate::control::client::Client;
 use crate::control::offline;
 use crate::control::target;
 use crate::os::clock;
@@ -87,7 +88,7 @@ fn load_logs(args: &Args) -> Result<Vec<NodeLog>, Failure> {
     for socket in &args.sockets {
         let client = Client::find(Some(socket), &target::host())?;
         for endpoint in client.endpoints() {
-            all.push(client.call(endpoint, routes::cluster_record())?);
+            all.push(client.call(endpoint, requests::ClusterRecord)?);
         }
     }
     if args.files.is_empty() && args.sockets.is_empty() {

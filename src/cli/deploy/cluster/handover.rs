@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::cluster::status::{ClusterStatus, MoveRequest};
 use crate::os::clock;
 use crate::record::format::printable;
@@ -98,7 +98,7 @@ pub(super) fn follow_handover<T>(
 /// Reports how the wait of a handover differs from the `known` one.
 fn follow_wait(connection: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
     let Backend::Woodward { client, endpoint } = &connection.backend else { return };
-    let Ok(waits) = client.call(endpoint, routes::waits()) else { return };
+    let Ok(waits) = client.call(endpoint, requests::Waits::default()) else { return };
     let own = waits
         .into_iter()
         .find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::act::POLL_INTERVAL;
 use super::standby::cluster_report;
 use super::survival::warn_if_worse;
+use crate::control::api::requests;
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::tools::operations::wait::attempts;
@@ -36,7 +37,7 @@ impl Membership {
 
         let mut last: Option<ClusterReport> = None;
         for () in attempts(POLL_INTERVAL, within) {
-            if let Some(report) = cluster_report(client, endpoint) {
+            if let Ok(report) = client.call(endpoint, requests::Cluster) {
                 if was_connected {
                     self.check_groups(&report)?;
                 }

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use crate::control::client::routes::{self, Route};
-use crate::control::client::{Client, Endpoint};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint, IntoRoute};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::status::ClusterStatus;
 use crate::control::target::Target;
@@ -130,7 +130,7 @@ impl Connection {
         let mut found = Vec::new();
         let mut without = None;
         for endpoint in client.endpoints() {
-            match client.call(endpoint, routes::cluster_sheet()) {
+            match client.call(endpoint, requests::Cluster::status()) {
                 Ok(cluster_status) => found.push((endpoint.clone(), cluster_status)),
                 Err(problem) => without = Some(problem),
             }
@@ -144,10 +144,10 @@ impl Connection {
                 "cannot choose a cluster: several daemons on this host are cluster members",
             )
             .hint("--socket PATH, or WOODWARD_SOCKET")),
-            (None, _) => Err(without.map_or_else(
-                || Failure::new(Code::NoDaemon, "cannot reach a daemon"),
-                Failure::from,
-            )),
+            (None, _) => {
+                Err(without
+                    .unwrap_or_else(|| Failure::new(Code::NoDaemon, "cannot reach a daemon")))
+            }
         }
     }
 
@@ -155,7 +155,7 @@ impl Connection {
     fn refresh(&mut self) -> Result<&ClusterStatus, Failure> {
         self.status = match &self.backend {
             Backend::Woodward { client, endpoint } => {
-                client.call(endpoint, routes::cluster_sheet())?
+                client.call(endpoint, requests::Cluster::status())?
             }
             Backend::Pacemaker { .. } => pacemaker::status::query().ok_or_else(|| {
                 Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
@@ -165,32 +165,28 @@ impl Connection {
     }
 
     /// Sends a GET request to the daemon. Returns `None` if the backend is Pacemaker.
-    fn get<T: DeserializeOwned>(&self, route: Route<T>) -> Result<Option<T>, Failure> {
+    fn get<T: DeserializeOwned>(
+        &self,
+        request: impl IntoRoute<Output = T>,
+    ) -> Result<Option<T>, Failure> {
         match &self.backend {
-            Backend::Woodward { client, endpoint } => Ok(Some(client.call(endpoint, route)?)),
+            Backend::Woodward { client, endpoint } => Ok(Some(client.call(endpoint, request)?)),
             Backend::Pacemaker { .. } => Ok(None),
         }
     }
 
-    /// Sends an operator's command, with its parameters, to the backend.
-    fn send_command(&self, command: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
+    /// Sends an operator's command to the backend.
+    fn submit(&self, command: requests::ClusterCommand) -> Result<(), Failure> {
         match &self.backend {
-            Backend::Woodward { client, endpoint } => client
-                .call(endpoint, routes::cluster_command(command, words))
-                .map_err(Failure::from),
-            Backend::Pacemaker { timeout } => {
-                let get = |name: &str| {
-                    words.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
-                };
-                pacemaker::commands::run_command(command, &get, *timeout)
-            }
+            Backend::Woodward { client, endpoint } => client.call(endpoint, command),
+            Backend::Pacemaker { timeout } => pacemaker::commands::run_command(&command, *timeout),
         }
     }
 
     /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does
     /// not respond.
     fn report(&self) -> Option<ClusterReport> {
-        self.get(routes::cluster()).ok().flatten()
+        self.get(requests::Cluster).ok().flatten()
     }
 
     /// Warns of the groups that would no longer survive the loss of their hosts, unlike `before`.
@@ -238,6 +234,5 @@ impl Connection {
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    text.map(|text| text + "\n")
-        .map_err(|error| crate::control::target::invalid_response(&error).into())
+    text.map(|text| text + "\n").map_err(|error| crate::control::target::invalid_response(&error))
 }

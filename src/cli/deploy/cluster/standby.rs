@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
 use crate::control::cluster::status::{Away, ClusterStatus, Part};
-use crate::control::message::ApiError;
 use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure};
 use crate::util::values::durations::compact;
@@ -23,7 +23,7 @@ pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<Clu
     if endpoint.daemon.in_cluster == Some(false) {
         return None;
     }
-    client.call(endpoint, routes::cluster()).ok()
+    client.call_or_warn(endpoint, requests::Cluster, "the cluster status")
 }
 
 /// Returns whether the full path `path` is in a failover group of the daemon's cluster.
@@ -97,8 +97,7 @@ pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, Stri
 
 /// Converts a "not found" problem into a failure that says where the path's group runs, if it runs
 /// elsewhere.
-pub fn explain_not_found(client: &Client, asked: &str, problem: ApiError) -> Failure {
-    let failure = Failure::from(problem);
+pub fn explain_not_found(client: &Client, asked: &str, failure: Failure) -> Failure {
     match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
         Ok(()) => failure,
         Err(unknown) if unknown.code == Code::TryAgain => unknown,

@@ -7,14 +7,15 @@ use woodward_engine::Time;
 
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
-    print_result, refuse_while_unfenced, submit, timed_out,
+    print_result, refuse_while_unfenced, timed_out,
 };
 use super::arrival::await_services;
 use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
-use crate::control::client::routes;
+use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
+use crate::control::api::{Command, requests};
 use crate::control::cluster::condition::{
     ClusterReport, is_retained, is_stopped, why_nowhere_to_go,
 };
@@ -63,7 +64,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         return print_result(&mut connection, output, &format!("{group} is stopped already"));
     }
     if connection
-        .get(routes::cluster())?
+        .get(requests::Cluster)?
         .is_some_and(|report| runs_here_without_etcd(&report, &group))
     {
         drop(monitor);
@@ -71,12 +72,11 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     }
 
     expect_handover(&connection, std::slice::from_ref(&group));
-    submit(
-        &connection,
-        "stop",
-        &[("group", Some(&group)), ("now", args.now.then_some("true"))],
-        &args.request.message,
-    )?;
+    connection.submit(ClusterCommand {
+        now: args.now,
+        requester: Requester::with_reason(args.request.message.as_deref()),
+        ..ClusterCommand::for_group(ClusterVerb::Stop, &group)
+    })?;
     connection.report_busy_services(&monitor);
     if args.wait.no_wait {
         return print_result(
@@ -160,11 +160,9 @@ fn stop_here(args: &StopArgs, group: String) -> Result<Code, Failure> {
     };
 
     let selection = Selection::from_paths(vec![group]);
-    let query = local::flags([("now", args.now)]);
-    local::send_all(
-        &options,
-        &local::ChildRequest { command: "stop", selection: &selection, query },
-    )
+    let command =
+        requests::ChildCommand { now: args.now, ..requests::ChildCommand::new(Command::Stop) };
+    local::send_all(&options, &local::ChildRequest { command, selection: &selection })
 }
 
 /// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group
@@ -204,13 +202,13 @@ fn check_services(
 
     let terms = Terms { proof: Proof::Uptime, retries_within: Duration::ZERO };
     let has_left = || {
-        let now = connection.get(routes::cluster_sheet()).ok().flatten();
+        let now = connection.get(requests::Cluster::status()).ok().flatten();
         now.is_some_and(|status| status.group(group).is_some_and(|now| now.epoch != part.epoch))
     };
     match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(monitor), || {
         clock::now() >= end || has_left()
     })? {
-        Waited::Failed(_, problem) => Err(problem.into()),
+        Waited::Failed(_, problem) => Err(problem),
         Waited::Interrupted => {
             await_services(connection, std::slice::from_ref(part), &action, end, monitor)
         }
@@ -231,7 +229,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
         .group(&group)
         .filter(|part| !is_retained(part))
         .map_or(0, |part| part.epoch);
-    submit(&connection, "start", &[("group", Some(&group))], &None)?;
+    connection.submit(ClusterCommand::for_group(ClusterVerb::Start, &group))?;
     if args.wait.no_wait {
         let text = format!("{group}: start requested; not waiting for it");
         return print_result(&mut connection, &args.output, &text);

@@ -2,7 +2,7 @@
 
 use crate::cli::deploy::cluster::{Connection, as_json};
 use crate::cli::inspect::status::watch;
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::target::Target;
 use crate::ui::cluster::page;
@@ -27,7 +27,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
         let connection = Connection::find(&args.target)?;
         let report = connection
-            .get(routes::cluster())?
+            .get(requests::Cluster)?
             .unwrap_or_else(|| ClusterReport::from(connection.status));
         if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
     };

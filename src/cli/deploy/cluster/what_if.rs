@@ -2,7 +2,7 @@
 //! uses the same placement code as a real failover.
 
 use super::{Connection, as_json};
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::cluster::status::{ClusterStatus, Foretold};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
@@ -38,7 +38,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let nodes =
         nodes.iter().map(|node| connection.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
     let forecasts =
-        match connection.get(routes::foresee(&nodes))? {
+        match connection.get(requests::Foresee { dead: nodes.clone() })? {
             Some(forecasts) => forecasts,
             None => crate::tools::pacemaker::status::preview(&connection.status, &nodes).map_err(
                 |why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")),

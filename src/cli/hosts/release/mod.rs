@@ -10,8 +10,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::identity::{have_same_source, time_of};
+use crate::control::api::ApiError;
 use crate::control::hosts::protocol::Revision;
-use crate::control::message::ApiError;
 use crate::util::report::Code;
 
 /// What a rollback means for one tree on one host.

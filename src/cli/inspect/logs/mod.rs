@@ -16,11 +16,10 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::events::history_directory;
 use super::successor::{Followed, connection_closed};
-use crate::control::client::routes::Route;
-use crate::control::client::{Client, encode, routes};
+use crate::control::api::{Dropped, requests};
+use crate::control::client::{Client, encode};
 use crate::control::comes_after;
 use crate::control::log_search::{self, LastLines, Sources};
-use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
 use crate::control::stored_output::{self, History};
 use crate::control::target::{Target, invalid_response, query_each};
@@ -155,9 +154,8 @@ fn from_daemons(
     let most = args.lines.unwrap_or(DEFAULT_LINES);
 
     // Filters apply before the limit, and a follower must know which lines are old.
-    let needs_all = filter.is_set()
-        || args.follow
-        || queries.iter().any(|(_, paths)| path_list(paths).is_none());
+    let needs_all =
+        filter.is_set() || args.follow || queries.iter().any(|(_, paths)| !fit_in_request(paths));
     let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
         client.call(endpoint, last_lines(paths, if needs_all { ALL_LINES } else { most }))
     })?;
@@ -172,15 +170,13 @@ fn from_daemons(
     if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores = others.stores;
         for (endpoint, selected) in queries {
-            match client
-                .call(endpoint, routes::log_stores(&path_list(selected).unwrap_or_default()))
-            {
+            match client.call(endpoint, requests::LogStores { paths: within_limit(selected) }) {
                 Ok(more) => stores.extend(
                     more.into_iter().filter(|store| paths::contains(selected, &store.path)),
                 ),
                 Err(problem) => print_stderr(format_args!(
                     "warning: only recent lines are searched: {}",
-                    problem.error
+                    problem.message
                 )),
             }
         }
@@ -282,13 +278,17 @@ fn follow_daemons(
 }
 
 /// Returns the request for the last `count` lines of `paths`.
-fn last_lines(paths: &[String], count: usize) -> Route<Vec<Line>> {
-    routes::logs(&path_list(paths).unwrap_or_default()).with("n", count)
+fn last_lines(paths: &[String], count: usize) -> requests::Logs {
+    requests::Logs { paths: within_limit(paths), n: Some(count), ..requests::Logs::default() }
 }
 
-/// Joins paths for a request, unless there are too many.
-fn path_list(paths: &[String]) -> Option<String> {
-    Some(paths.join(",")).filter(|list| encode(list).len() <= MAX_PATH_LIST_BYTES)
+/// Returns the paths for a request. If there are too many, it asks for everything.
+fn within_limit(paths: &[String]) -> Vec<String> {
+    if fit_in_request(paths) { paths.to_vec() } else { Vec::new() }
+}
+
+fn fit_in_request(paths: &[String]) -> bool {
+    encode(&paths.join(",")).len() <= MAX_PATH_LIST_BYTES
 }
 
 /// Shows stored output without a daemon.

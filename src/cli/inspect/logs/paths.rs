@@ -5,7 +5,8 @@ use std::path::Path;
 
 use crate::cli::control::selection::{is_pattern, matching, suggest_replicas};
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint, routes};
+use crate::control::api::requests;
+use crate::control::client::{Client, Endpoint};
 pub(crate) use crate::control::log_search::contains;
 use crate::control::offline::{self, LastKnown};
 use crate::control::target::{Target, warn_if_silent};
@@ -117,7 +118,7 @@ impl Scope<'_> {
             let mut found = false;
             if is_pattern(asked) {
                 for (endpoint, paths) in &mut queries {
-                    let rows = client.call(endpoint, routes::rows(""))?;
+                    let rows = client.call(endpoint, requests::Status::rows(""))?;
                     let matches = matching(asked, rows.iter().map(|row| row.path.as_str()))?;
                     found |= !matches.is_empty();
                     paths.extend(matches.into_iter().map(str::to_owned));

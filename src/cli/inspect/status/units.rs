@@ -63,7 +63,7 @@ fn show_daemons(args: &Args, division: &Division) -> Result<StatusOutput, Failur
     match &division.client {
         Ok(client) => Ok(StatusOutput {
             content: show_all(args, client, |path| division.covers(path))?,
-            failure: client.silent().map(|silent| silent.clone().into()),
+            failure: client.silent().cloned(),
         }),
         Err(failure) if failure.code == Code::NoDaemon => {
             let mut absent = absent_trees(args, &[], false);

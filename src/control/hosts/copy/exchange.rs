@@ -19,8 +19,8 @@ use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{Pid, UnlinkatFlags, geteuid, syncfs, unlinkat};
 
 use super::{Replacement, below};
+use crate::control::api::ApiError;
 use crate::control::hosts::install::cannot_write;
-use crate::control::message::ApiError;
 use crate::plan::files::STAGING_PREFIX;
 use crate::safe_path::{self, Directory, NewDirectories};
 

@@ -18,10 +18,11 @@ use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
 use super::{Installed, Role};
+use crate::control::api::{Daemon, Found, Up};
 use crate::control::client::Client;
 use crate::control::hosts::gateway::create_directory;
-use crate::control::message::{ApiError, Daemon, Found, Up};
 use crate::control::places::Host;
+use crate::control::problem_response;
 use crate::control::resolve;
 use crate::net::server::serve_client;
 use crate::os::clock;
@@ -235,10 +236,9 @@ impl Trees {
         })
     }
 
-    fn answer(&self, address: &str, asked: &str) -> Result<Value, ApiError> {
-        let snapshot = || {
-            self.snapshot().map_err(|failure| ApiError::with_code(Code::TryAgain, failure.message))
-        };
+    fn answer(&self, address: &str, asked: &str) -> Result<Value, Failure> {
+        let snapshot =
+            || self.snapshot().map_err(|failure| Failure::new(Code::TryAgain, failure.message));
 
         Ok(match address {
             "/v1" => self.about(),
@@ -262,13 +262,12 @@ impl Trees {
 
     /// Returns the error for a request that needs a daemon. Its code lets a client try the next
     /// daemon.
-    fn refusal(&self, path: &str) -> ApiError {
+    fn refusal(&self, path: &str) -> Failure {
         let Some((units, unit)) =
             self.installed.iter().find_map(|units| Some((units, units.unit_of(path)?)))
         else {
             let error = "cannot handle the request: native systemd units report only their status";
-            return ApiError::with_code(Code::Usage, error)
-                .hint("use systemctl, journalctl or woodward logs");
+            return Failure::usage(error).hint("use systemctl, journalctl or woodward logs");
         };
 
         let flag = units.manager().scope_flag();
@@ -276,7 +275,7 @@ impl Trees {
         let error = format!(
             "cannot handle the request: {path} is a systemd unit, and reports only its status"
         );
-        ApiError::with_code(Code::Usage, error)
+        Failure::usage(error)
             .hint(format!("run systemctl{flag} status {unit} or journalctl{flag} -u {unit}"))
     }
 }
@@ -349,8 +348,11 @@ async fn answer(
         .unwrap_or_default();
 
     match spawn_blocking(move || trees.answer(&address, &asked)).await {
-        Ok(answer) => answer.map(Json).into_response(),
-        Err(error) => ApiError::with_code(Code::Failed, format!("cannot read the units: {error}"))
-            .into_response(),
+        Ok(Ok(answer)) => Json(answer).into_response(),
+        Ok(Err(failure)) => problem_response(&failure).into_response(),
+        Err(error) => {
+            let failure = Failure::new(Code::Failed, format!("cannot read the units: {error}"));
+            problem_response(&failure).into_response()
+        }
     }
 }

@@ -2,7 +2,7 @@
 //! on each other node.
 
 use super::{Connection, as_json};
-use crate::control::client::routes;
+use crate::control::api::requests;
 use crate::control::cluster::status::{ClusterStatus, Part};
 use crate::control::target::Target;
 use crate::os::clock;
@@ -45,7 +45,7 @@ struct Explanation<'a> {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let connection = Connection::find(&args.target)?;
     let group = connection.resolve_group(&args.group)?;
-    let facts = steady(connection.get(routes::events(""))?.unwrap_or_default());
+    let facts = steady(connection.get(requests::Events::default())?.unwrap_or_default());
     let Some(part) = connection.status.group(&group) else {
         return Err(Failure::usage(format!(
             "cannot find {group}: there is no group with that name"

@@ -4,13 +4,12 @@
 use std::path::Path;
 
 use crate::cli::running::apply::pending_changes;
-use crate::control::client::routes::{self, Lines, Route};
+use crate::control::api::{Command, Forecast, Step, requests};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Step;
 use crate::daemon::trees::{absolute, through_links};
 use crate::plan::ChildPath;
 use crate::record::format::printable;
-use crate::runtime::apply::{Forecast, What};
+use crate::runtime::apply::What;
 use crate::tools::systemd::installed::daemon_of;
 use crate::tools::systemd::systemctl::Manager;
 use crate::units::read::Loaded;
@@ -27,7 +26,7 @@ pub(super) struct Supervised {
     client: Client,
     endpoint: Endpoint,
     /// The apply with the tree file and the variables.
-    route: Route<Lines>,
+    request: requests::Apply,
     has_new_variables: bool,
 }
 
@@ -58,8 +57,8 @@ impl Supervised {
             word.split("%%").map(|part| part.replace("%i", instance)).collect::<Vec<_>>().join("%")
         };
         let source = expand(new.words.get(2).map_or("", String::as_str));
-        let mut route =
-            routes::apply().with("file", absolute(&through_links(Path::new(&source))).display());
+        let file = absolute(&through_links(Path::new(&source)));
+        let mut request = requests::Apply { file: Some(file), ..requests::Apply::default() };
 
         // Sending an unchanged variable would replace the value that an operator has set with
         // `woodward apply`.
@@ -67,7 +66,7 @@ impl Supervised {
             given.contains(name) || old.variables.get(*name) != Some(*value)
         };
         for (name, value) in new.variables.iter().filter(is_sent) {
-            route = route.with(&format!("var.{name}"), expand(value));
+            request.variables.push((name.clone(), expand(value)));
         }
 
         let (client, endpoint) = daemon_of(unit, &keeper)?;
@@ -77,7 +76,7 @@ impl Supervised {
             summary: None,
             client,
             endpoint,
-            route,
+            request,
             has_new_variables: old.variables != new.variables,
         };
         supervised.summary = supervised.predict()?;
@@ -96,8 +95,10 @@ impl Supervised {
             .unwrap_or_default();
         let below = path.split_once('/').map_or("", |(_, below)| below);
 
-        let _ =
-            self.client.steps(&self.endpoint, routes::command("start", &format!("{tree}/{below}")));
+        let _ = self.client.steps(
+            &self.endpoint,
+            requests::ChildCommand::new(Command::Start).for_path(&format!("{tree}/{below}")),
+        );
     }
 
     /// Returns a summary of what the daemon would do, or `None` if nothing changes.
@@ -122,7 +123,7 @@ impl Supervised {
                 for line in &lines {
                     print_stderr(printable(&line.text));
                 }
-                Err(problem.into())
+                Err(problem)
             }
             _ => {
                 let error = format!(
@@ -137,7 +138,8 @@ impl Supervised {
     fn request(&self, dry_run: bool) -> Result<Vec<Step>, Failure> {
         // After a failure the daemon must not keep values that the installed unit does not have.
         let rollback = self.has_new_variables && !dry_run;
-        let route = self.route.clone().flag("dry_run", dry_run).flag("rollback", rollback);
-        Ok(self.client.steps(&self.endpoint, route)?)
+        let mut request = requests::Apply { rollback, ..self.request.clone() };
+        request.terms.dry_run = dry_run;
+        self.client.steps(&self.endpoint, request)
     }
 }

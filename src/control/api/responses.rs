@@ -1,68 +1,16 @@
-//! The JSON messages between the daemon and its clients. Keys may be added, but are never renamed
-//! and are always present.
+//! The JSON responses of the daemon. Keys may be added, but are never renamed.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Command;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::EventData;
 use crate::record::state::ChildState;
 use crate::runtime::apply::Forecast;
-use crate::util::report::{Code, Failure};
-
-/// An error. It is the body of every unsuccessful response.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ApiError {
-    /// The message, in the form `cannot …: …`.
-    pub error: String,
-    /// What the user can do about it.
-    pub hint: Option<String>,
-    /// The exit code that a client should use: 1, 64, 69, 75, 77 or 78.
-    pub code: u8,
-    /// All matching paths, if the PATH argument was ambiguous.
-    pub paths: Vec<String>,
-    /// Why the connection to another host has failed, if that is the problem. `error` then names
-    /// that host.
-    #[serde(skip)]
-    pub connection: Option<Box<str>>,
-}
-
-impl ApiError {
-    /// Creates an error without a hint.
-    pub fn new(code: u8, error: impl Into<String>) -> ApiError {
-        ApiError { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
-    }
-
-    /// Creates the error of a connection to another host. `what` is a phrase such as
-    /// `cannot reach gas01`.
-    #[cfg(feature = "full")]
-    pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> ApiError {
-        ApiError {
-            connection: Some(why.into()),
-            ..ApiError::with_code(code, format!("{what}: {why}"))
-        }
-    }
-
-    /// Creates an error without a hint. [`ApiError::new`] is the released form, which takes the
-    /// number.
-    pub(crate) fn with_code(code: Code, error: impl Into<String>) -> ApiError {
-        ApiError::new(code.number(), error)
-    }
-
-    /// Adds a hint.
-    pub fn hint(self, hint: impl Into<String>) -> ApiError {
-        ApiError { hint: Some(hint.into()), ..self }
-    }
-}
-
-impl From<ApiError> for Failure {
-    fn from(problem: ApiError) -> Failure {
-        let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
-        let code =
-            known.into_iter().find(|code| code.number() == problem.code).unwrap_or(Code::Failed);
-        Failure { code, message: problem.error, hint: problem.hint }
-    }
-}
+use crate::util::report::Failure;
 
 /// A daemon's description of itself, the response to `GET /v1`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -209,7 +157,7 @@ pub enum Step {
         row: Option<Box<ChildState>>,
         /// The error, or `None` on success. With `no_wait`, `None` only means that the command was
         /// accepted.
-        problem: Option<ApiError>,
+        problem: Option<Failure>,
         /// The last lines of output, if a start failed.
         lines: Vec<Line>,
         /// The paths whose work the command has cut short, or `None` if it has not waited to find
@@ -224,7 +172,7 @@ pub enum Step {
 
 impl Step {
     /// Returns an outcome without a row or any other details.
-    pub(crate) fn outcome(path: String, problem: Option<ApiError>) -> Step {
+    pub(crate) fn outcome(path: String, problem: Option<Failure>) -> Step {
         Step::Outcome { path, row: None, problem, lines: Vec::new(), cut: None, revision: None }
     }
 
@@ -248,4 +196,25 @@ impl Step {
 pub struct Dropped {
     /// The number of missed events or lines.
     pub dropped: u64,
+}
+
+/// The commands that apply to one child.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub path: String,
+    /// The commands that would have an effect now.
+    pub actions: Vec<Command>,
+    /// For the name of each command that can be undone exactly, the command that undoes it.
+    pub undo: BTreeMap<String, Command>,
+    /// Whether the child is a scheduled job, which `start` runs at once.
+    pub job: bool,
+}
+
+/// Whether a stop or a restart would be refused now.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Prediction {
+    /// The full path of the child.
+    pub path: String,
+    /// The error that the command would end with.
+    pub problem: Option<Failure>,
 }
