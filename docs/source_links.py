@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 RELATIVE_LINK = re.compile(r"\[([^\[\]]+)\]\((\.\./[^)#\s]*)[^)\s]*\)")
+CONTENTS_LINK = re.compile(r"\[([^\[\]]+)\]\(SUMMARY\.md\)")
 
 
 def rewrite(page: str, text: str) -> str:
@@ -18,7 +19,8 @@ def rewrite(page: str, text: str) -> str:
             return link[0]
         return label if path in label else f"{label} (`{path}` in the source tree)"
 
-    return RELATIVE_LINK.sub(replace, text)
+    # The table of contents is the website's sidebar, and has no page of its own.
+    return RELATIVE_LINK.sub(replace, CONTENTS_LINK.sub(r"\1", text))
 
 
 def visit(item: dict[str, Any]) -> dict[str, Any]:
