@@ -202,11 +202,7 @@ impl Engine {
     fn is_blocked_by_sibling(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let node = &self.nodes[node_index];
         if node.sup.strategy == Strategy::OneForAll {
-            let delayed = |other: ChildIndex| {
-                matches!(self.child[other].state, ChildStatus::Pending { until: Some(_) })
-            };
-            return node.marked > 0
-                || node.phase == Phase::Running && self.children(node_index).any(delayed);
+            return node.marked > 0 || node.phase == Phase::Running && node.in_backoff > 0;
         }
         // The start of a one-shot that has already run has no process that could meet a dependent.
         node.marked > 0

@@ -118,6 +118,10 @@ impl ChildStatus {
     pub(crate) fn is_pending(self) -> bool {
         matches!(self, ChildStatus::Pending { .. })
     }
+
+    fn is_in_backoff(self) -> bool {
+        matches!(self, ChildStatus::Pending { until: Some(_) })
+    }
 }
 
 /// Whether a child should be started again once it is down.
@@ -446,6 +450,7 @@ impl Engine {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
         let was_live = child.state.is_live();
+        let was_in_backoff = child.state.is_in_backoff();
         let was_significant = child.is_live_significant();
         let was_blocking = child.blocks_supervisor_readiness();
 
@@ -478,6 +483,7 @@ impl Engine {
         }
 
         adjust_counter(&mut node.live, was_live, child.state.is_live());
+        adjust_counter(&mut node.in_backoff, was_in_backoff, child.state.is_in_backoff());
         adjust_counter(&mut node.live_significant, was_significant, child.is_live_significant());
         adjust_counter(&mut node.unready, was_blocking, child.blocks_supervisor_readiness());
 

@@ -179,6 +179,8 @@ pub(crate) struct Node {
     /// The number of live children.
     pub live: u32,
     pub live_significant: u32,
+    /// The number of children that wait for the end of their backoff.
+    pub in_backoff: u32,
     /// The number of children that keep the supervisor from being ready.
     pub unready: u32,
     pub ready: bool,
@@ -238,6 +240,7 @@ impl Node {
             window: RestartWindow::default(),
             live: 0,
             live_significant: 0,
+            in_backoff: 0,
             unready: 0,
             ready: false,
             waiters: Vec::new(),
