@@ -44,7 +44,7 @@ pub const FAILOVER: &[Key] = &[
         "After a power failure, the outage lasts `wait`, plus any power fencing, plus the start \
          time of the services. `hold` must outlast an etcd leader election, which takes one to \
          two election timeouts. Otherwise every election stops all groups. `woodward check` \
-         rejects unsafe values. If overload costs a node its lease more than once a month, \
+         rejects risky values. If overload costs a node its lease more than once a month, \
          choose a slower profile.",
         "Clocks need not be synchronized, but their rates must agree within 5 %. woodward uses \
          neither etcd's clock nor etcd's own leases. Stepping the clock forward past the end of \
