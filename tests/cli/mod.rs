@@ -7,6 +7,7 @@ mod code;
 mod conditions;
 mod control_sequences;
 mod detached;
+mod failed_queries;
 mod first_day;
 mod fixture;
 mod guarantees;

@@ -110,7 +110,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
                 return Err(cluster::explain_not_found(&client, asked, unknown));
             }
             Err(unknown) => {
-                return explain_unknown_path(args, &client, asked, zone, unknown.into(), output);
+                return explain_unknown_path(args, &client, asked, zone, unknown, output);
             }
         },
         None => most_urgent_path(&client)?,
