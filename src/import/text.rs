@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::util::values::encoding::{Marked, NOT_UTF_16, read_mark};
+use crate::util::values::encoding::{NOT_UTF_16, line_number, refuse_zero_bytes, to_utf8};
 
 /// Reads and decodes a file. The error is a message for the user.
 pub fn read(path: &Path) -> Result<String, String> {
@@ -21,33 +21,17 @@ pub(super) fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> 
 
 /// Decodes the contents of a file, and converts all line endings to `\n`.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = match read_mark(bytes) {
-        Marked::Utf8(rest) => utf_8(rest),
-        Marked::Utf16(text) => text.ok_or_else(|| NOT_UTF_16.to_owned()),
-        Marked::Unmarked => utf_8(bytes),
-    }?;
+    let utf8 = to_utf8(bytes).ok_or(NOT_UTF_16)?;
+    refuse_zero_bytes(&utf8)?;
+    let text = std::str::from_utf8(&utf8).map_err(|error| {
+        let at = error.valid_up_to();
+        format!(
+            "line {}: byte 0x{:02x} is not UTF-8; if it is Latin-1, convert the file with iconv -f latin1 -t utf-8",
+            line_number(&utf8, at),
+            utf8[at]
+        )
+    })?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-fn utf_8(bytes: &[u8]) -> Result<String, String> {
-    let line = |at: usize| bytes[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
-    if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
-        return Err(format!(
-            "line {}: found a zero byte: the file is binary, or UTF-16 without a byte order mark",
-            line(at)
-        ));
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(error) => {
-            let at = error.valid_up_to();
-            let byte = bytes[at];
-            Err(format!(
-                "line {}: byte 0x{byte:02x} is not UTF-8; if it is Latin-1, convert the file with iconv -f latin1 -t utf-8",
-                line(at)
-            ))
-        }
-    }
 }
 
 #[cfg(test)]

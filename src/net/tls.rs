@@ -85,7 +85,6 @@ pub(crate) mod real {
 
     use super::{Files, Path, TlsError};
     use crate::settings;
-    use crate::util::values::encoding;
 
     /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]
@@ -460,16 +459,13 @@ pub(crate) mod real {
         }
     }
 
-    /// Reads a file and normalizes its encoding and line endings. A file that is not text is
-    /// returned unchanged.
-    fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
-        let bytes = settings::file::read(file).map_err(|error| unusable(file, error))?;
-        Ok(encoding::decode(&bytes).map_or(bytes, String::into_bytes))
+    fn read(file: &Path) -> Result<String, TlsError> {
+        settings::file::text(file).map_err(|error| unusable(file, error))
     }
 
     /// Reads all certificates in a PEM file.
     pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let all: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
+        let all: Vec<_> = CertificateDer::pem_slice_iter(read(file)?.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|error| pem_error(file, error))?;
         if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
@@ -478,8 +474,8 @@ pub(crate) mod real {
     /// Reads the private key in a PEM file.
     pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = read(file)?;
-        PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
-            if String::from_utf8_lossy(&text).contains("ENCRYPTED") {
+        PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+            if text.contains("ENCRYPTED") {
                 unusable(
                     file,
                     "the key is encrypted; remove its password with `openssl pkey -in FILE`",

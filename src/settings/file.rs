@@ -1,5 +1,5 @@
 //! Reads settings files and the files that settings name. No such file can block the caller
-//! forever, and text may be in any encoding that editors commonly use.
+//! forever, and text may be in UTF-8, or in UTF-16 with a byte order mark.
 
 use std::io;
 use std::path::Path;

@@ -72,7 +72,7 @@ pub(crate) fn variables(table: &str) {
 /// Checks that the variables of an environment file are read back unchanged from double quotes.
 pub(crate) fn environment_file(data: &[u8]) {
     assert_eq!(&*encoding::to_bytes(&encoding::from_bytes(data)), data);
-    let Ok(text) = encoding::decode(data) else { return };
+    let Ok(text) = encoding::decode_with_zero_bytes(data) else { return };
     let pairs = environment_file::parse(&text).pairs;
     let line = |(name, value): &(String, Option<String>)| match value {
         Some(value) => {

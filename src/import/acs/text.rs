@@ -1,11 +1,12 @@
 //! Decodes an XML file into text. A byte order mark takes precedence, then the encoding in the XML
 //! declaration. The default is UTF-8.
 //!
-//! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. The single-byte variants of
-//! Latin-1 take only a few lines, so they need no crate. Any other encoding is an error at its
-//! declaration.
+//! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. Any encoding other than those
+//! and the variants of Latin-1 is an error at its declaration.
 
-use crate::util::values::encoding::{Marked, NOT_UTF_16, read_mark};
+use encoding_rs::{ISO_8859_15, WINDOWS_1252, mem};
+
+use crate::util::values::encoding::{NOT_UTF_16, ZERO_BYTE, to_utf8};
 
 /// The reason why a file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,75 +21,32 @@ pub(super) struct DecodeError {
     pub hint: &'static str,
 }
 
-/// The accepted names of each encoding, in lower case.
-const LATIN_1: &[&str] = &["iso-8859-1", "iso8859-1", "iso_8859-1", "latin1", "latin-1", "l1"];
-const LATIN_9: &[&str] = &["iso-8859-15", "iso8859-15", "iso_8859-15", "latin9", "latin-9"];
-const WINDOWS: &[&str] = &["windows-1252", "cp1252"];
-const UTF_8: &[&str] = &["utf-8", "utf8", "us-ascii", "ascii"];
-
-/// The characters in which ISO-8859-15 differs from Latin-1.
-const LATIN_9_DIFFERENCES: [(u8, char); 8] = [
-    (0xa4, '€'),
-    (0xa6, 'Š'),
-    (0xa8, 'š'),
-    (0xb4, 'Ž'),
-    (0xb8, 'ž'),
-    (0xbc, 'Œ'),
-    (0xbd, 'œ'),
-    (0xbe, 'Ÿ'),
-];
-/// The characters of Windows-1252 from 0x80 to 0x9f. The five unassigned bytes map to control
-/// characters.
-const WINDOWS_DIFFERENCES: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}',
-    '\u{90}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
-
 /// Decodes the contents of an XML file.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
-    match read_mark(bytes) {
-        Marked::Utf8(rest) => utf_8(rest),
-        Marked::Utf16(text) => text.ok_or_else(|| DecodeError {
-            text: String::new(),
-            at: 0,
-            message: NOT_UTF_16.to_owned(),
-            hint: "save it as UTF-8",
-        }),
-        Marked::Unmarked => decode_as_declared(bytes),
-    }
-}
+    // A file that starts with a mark does not start with a declaration.
+    let Some((at, name)) = declared_encoding(bytes) else { return unicode(bytes) };
 
-fn decode_as_declared(bytes: &[u8]) -> Result<String, DecodeError> {
-    let Some((at, name)) = declared_encoding(bytes) else { return utf_8(bytes) };
-    let lower = name.to_ascii_lowercase();
-    let is = |names: &[&str]| names.contains(&lower.as_str());
-
-    if is(UTF_8) {
-        utf_8(bytes)
-    } else if is(LATIN_1) {
-        Ok(bytes.iter().copied().map(char::from).collect())
-    } else if is(LATIN_9) {
-        let own = |b: u8| {
-            LATIN_9_DIFFERENCES
-                .iter()
-                .find(|(byte, _)| *byte == b)
-                .map_or(char::from(b), |(_, c)| *c)
-        };
-        Ok(bytes.iter().copied().map(own).collect())
-    } else if is(WINDOWS) {
-        let own = |b: u8| match b {
-            0x80..=0x9f => WINDOWS_DIFFERENCES[usize::from(b - 0x80)],
-            _ => char::from(b),
-        };
-        Ok(bytes.iter().copied().map(own).collect())
-    } else {
-        Err(DecodeError {
-            text: String::from_utf8_lossy(bytes).into_owned(),
-            at,
-            message: format!("the encoding {name} is not supported"),
-            hint: "convert the file to UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
-        })
-    }
+    // `Encoding::for_label` has the labels of browsers, which read ASCII and Latin-1 as
+    // Windows-1252.
+    let text = match name.to_ascii_lowercase().as_str() {
+        "utf-8" | "utf8" | "us-ascii" | "ascii" => return unicode(bytes),
+        "iso-8859-1" | "iso8859-1" | "iso_8859-1" | "latin1" | "latin-1" | "l1" => {
+            mem::decode_latin1(bytes)
+        }
+        "iso-8859-15" | "iso8859-15" | "iso_8859-15" | "latin9" | "latin-9" => {
+            ISO_8859_15.decode_without_bom_handling(bytes).0
+        }
+        "windows-1252" | "cp1252" => WINDOWS_1252.decode_without_bom_handling(bytes).0,
+        _ => {
+            return Err(DecodeError {
+                text: String::from_utf8_lossy(bytes).into_owned(),
+                at,
+                message: format!("the encoding {name} is not supported"),
+                hint: "convert the file to UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
+            });
+        }
+    };
+    Ok(text.into_owned())
 }
 
 /// Returns the byte offset and the name of the encoding in the XML declaration.
@@ -108,13 +66,25 @@ fn declared_encoding(bytes: &[u8]) -> Option<(usize, &str)> {
     Some((from + "encoding".len() + open + 1, name))
 }
 
-fn utf_8(bytes: &[u8]) -> Result<String, DecodeError> {
-    match std::str::from_utf8(bytes) {
+/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark.
+fn unicode(bytes: &[u8]) -> Result<String, DecodeError> {
+    let of_whole_file = |message: &str| DecodeError {
+        text: String::new(),
+        at: 0,
+        message: message.to_owned(),
+        hint: "save it as UTF-8",
+    };
+    let utf8 = to_utf8(bytes).ok_or_else(|| of_whole_file(NOT_UTF_16))?;
+    if utf8.contains(&0) {
+        return Err(of_whole_file(ZERO_BYTE));
+    }
+
+    match std::str::from_utf8(&utf8) {
         Ok(text) => Ok(text.to_owned()),
         Err(error) => Err(DecodeError {
-            text: String::from_utf8_lossy(bytes).into_owned(),
+            text: String::from_utf8_lossy(&utf8).into_owned(),
             at: error.valid_up_to(),
-            message: format!("byte 0x{:02x} is not UTF-8", bytes[error.valid_up_to()]),
+            message: format!("byte 0x{:02x} is not UTF-8", utf8[error.valid_up_to()]),
             hint: "if the file is in Latin-1, declare encoding=\"ISO-8859-1\" in the first line",
         }),
     }
@@ -140,6 +110,9 @@ mod tests {
         check(&[0xff, 0xfe, b'<', 0, 0xfc, 0], "<ü");
         check(&[0xfe, 0xff, 0, b'<', 0, 0xfc], "<ü");
         check(b"", "");
+        check(b"<?xml version='1.0' encoding='latin-1'?>\x80", "\u{80}");
+        check(b"<?xml version='1.0' encoding='latin9'?>\x80\xbe", "\u{80}Ÿ");
+        check(b"<?xml version='1.0' encoding='cp1252'?>\x81\x9f", "\u{81}Ÿ");
     }
 
     #[test]
@@ -151,5 +124,9 @@ mod tests {
         );
         let error = decode(b"<a>\xfc</a>").expect_err("Latin-1 without saying so");
         assert_eq!((error.at, error.message.as_str()), (3, "byte 0xfc is not UTF-8"));
+        let error = decode(b"<?xml version='1.0' encoding='ascii'?>\xfc").expect_err("not ASCII");
+        assert_eq!((error.at, error.message.as_str()), (38, "byte 0xfc is not UTF-8"));
+        let error = decode(b"<\0a\0/\0>\0").expect_err("UTF-16 without a mark");
+        assert_eq!(error.message, ZERO_BYTE);
     }
 }

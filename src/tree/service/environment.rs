@@ -614,7 +614,7 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
         Some((name, value))
     };
 
-    let wrong = match encoding::decode(bytes) {
+    let wrong = match encoding::decode_with_zero_bytes(&vars.files.with_implied_mark(bytes)) {
         Ok(text) if text.contains('\0') => match nul_separated(&text) {
             Ok(pairs) => return pairs,
             Err(wrong) => vec![wrong],
@@ -648,7 +648,9 @@ pub(super) fn nul_separated(text: &str) -> Result<Vec<(String, String)>, String>
     let entries = text.split('\0').filter(|entry| !entry.is_empty());
     entries
         .map(|entry| {
-            let (name, value) = entry.split_once('=').ok_or("an entry without `=`")?;
+            let (name, value) = entry.split_once('=').ok_or(
+                "an entry without `=`: the file has zero bytes, but is not the output of `env -0`; it may be UTF-16 without a byte order mark",
+            )?;
             Ok((name.to_owned(), value.to_owned()))
         })
         .collect()

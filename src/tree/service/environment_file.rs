@@ -90,7 +90,7 @@ pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
 
 /// Like [`values_of`], but fails with the first error.
 pub(crate) fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let text = crate::util::values::encoding::decode(bytes)?;
+    let text = crate::util::values::encoding::decode_with_zero_bytes(bytes)?;
     if text.contains('\0') {
         return super::environment::nul_separated(&text).map(BTreeMap::from_iter);
     }

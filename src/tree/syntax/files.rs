@@ -3,6 +3,7 @@
 //! Every read records the file contents, the names of the layers and the targets of links. An
 //! applied tree can therefore be planned again, even if the files on disk have changed since.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,6 +76,16 @@ pub struct Seen {
 enum Content {
     Text(String),
     Bytes(Vec<u8>),
+}
+
+/// Adds a byte order mark to a stored file that 0.10 has read as UTF-16 although it had none. The
+/// snapshot keeps the original bytes, because they are compared with the file on the disk.
+pub(crate) fn mark_stored(bytes: &[u8]) -> Cow<'_, [u8]> {
+    match bytes {
+        [1..=255, 0, 1..=255, 0, ..] => Cow::Owned([&[0xff, 0xfe], bytes].concat()),
+        [0, 1..=255, 0, 1..=255, ..] => Cow::Owned([&[0xfe, 0xff], bytes].concat()),
+        _ => Cow::Borrowed(bytes),
+    }
 }
 
 impl Files {
@@ -241,6 +252,11 @@ impl Files {
         Ok(bytes)
     }
 
+    /// Prepares contents from this source for decoding. See [`mark_stored`].
+    pub(in crate::tree) fn with_implied_mark<'b>(&self, bytes: &'b [u8]) -> Cow<'b, [u8]> {
+        if self.snapshot_only { mark_stored(bytes) } else { Cow::Borrowed(bytes) }
+    }
+
     /// Returns whether files are read from this host's disk, where a conversion reads them too.
     pub(crate) fn is_disk(&self) -> bool {
         !self.snapshot_only && self.overlay.is_none()
@@ -396,6 +412,41 @@ fn absolute(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn utf16_without_a_mark_is_refused_on_the_disk_but_loads_from_a_snapshot() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let tree = "id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = ['true']\n";
+        let texts = [("t.toml", tree), ("env", "COLOUR=grün\n")];
+        let load = |files: Files| {
+            let options = crate::tree::Options { files, ..crate::tree::Options::default() };
+            crate::tree::load(&dir.path().join("t.toml"), &options)
+                .map(|(plan, _)| format!("{:?}", plan.workers[0].environment))
+                .map_err(|errors| format!("{errors:?}"))
+        };
+
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            for (name, text) in texts {
+                for (name, text) in texts {
+                    std::fs::write(dir.path().join(name), text).expect("a file");
+                }
+                let disk = Files::default();
+                let expected = load(disk.clone()).expect("UTF-8 loads");
+                assert!(expected.contains("grün"), "{expected}");
+
+                let file = dir.path().join(name);
+                let wide: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
+                std::fs::write(&file, wide).expect("a file");
+                let errors = load(Files::default()).expect_err("it has no mark");
+                assert!(errors.contains("UTF-16 without a byte order mark"), "{errors}");
+
+                disk.read(&file).expect("it is recorded");
+                let json = serde_json::to_string(&disk.seen()).expect("JSON");
+                let stored = Files::as_seen(serde_json::from_str(&json).expect("a snapshot"));
+                assert_eq!(load(stored), Ok(expected), "{name}");
+            }
+        }
+    }
 
     #[test]
     fn a_snapshot_is_unaffected_by_later_changes_on_disk() {

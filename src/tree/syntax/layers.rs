@@ -60,10 +60,10 @@ fn read_source(
         }
     };
 
-    let mut text = match encoding::decode(&bytes) {
+    let mut text = match encoding::decode(&vars.files.with_implied_mark(&bytes)) {
         Ok(text) => text,
         Err(why) => {
-            wrong(vars, why.to_owned());
+            wrong(vars, why);
             return None;
         }
     };

@@ -1,13 +1,15 @@
-//! Decodes text files that have a byte order mark, are in UTF-16, or contain bytes that are not
-//! valid UTF-8.
+//! Decodes text files. A byte order mark selects UTF-8 or UTF-16, and a file without one is UTF-8.
 //!
 //! Each invalid byte is represented by a character in a private-use plane of Unicode, and is
 //! converted back when the text is passed to a process. For example, a password in Latin-1 reaches
 //! the service unchanged.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+
+use encoding_rs::{Encoding, UTF_8};
 
 /// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are
 /// used.
@@ -15,47 +17,47 @@ const RAW_BYTE_BASE: u32 = 0x0010_fe00;
 /// The message for a file that has a UTF-16 byte order mark and other contents.
 pub const NOT_UTF_16: &str =
     "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16";
+/// The cause of a zero byte in a file that should be text.
+pub const ZERO_BYTE: &str =
+    "found a zero byte: the file is binary, or UTF-16 without a byte order mark";
 
-/// The contents of a file after its byte order mark.
-pub enum Marked<'a> {
-    /// The bytes after a UTF-8 mark, which have not been validated.
-    Utf8(&'a [u8]),
-    /// The decoded text, or `None` if it is not valid UTF-16. An odd last byte is padded with a
-    /// zero.
-    Utf16(Option<String>),
-    /// The file has no byte order mark.
-    Unmarked,
+/// Returns the contents of a file without its byte order mark, converted from UTF-16 if the mark
+/// specifies that. Returns `None` for invalid UTF-16. Invalid UTF-8 is left to the caller.
+pub fn to_utf8(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let (encoding, mark_length) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let rest = &bytes[mark_length..];
+    if encoding == UTF_8 {
+        return Some(Cow::Borrowed(rest));
+    }
+    let text = encoding.decode_without_bom_handling_and_without_replacement(rest)?;
+    Some(Cow::Owned(text.into_owned().into_bytes()))
 }
 
-/// Reads the byte order mark of a file. What happens to invalid bytes is left to the caller.
-pub fn read_mark(bytes: &[u8]) -> Marked<'_> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => Marked::Utf8(text),
-        [0xff, 0xfe, text @ ..] => Marked::Utf16(utf16(text, u16::from_le_bytes)),
-        [0xfe, 0xff, text @ ..] => Marked::Utf16(utf16(text, u16::from_be_bytes)),
-        _ => Marked::Unmarked,
+/// Decodes a text file, and keeps its invalid bytes. The error is a message for the user.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let text = decode_with_zero_bytes(bytes)?;
+    refuse_zero_bytes(text.as_bytes())?;
+    Ok(text)
+}
+
+/// Like [`decode`], for a format that has zero bytes, such as the output of `env -0`.
+pub fn decode_with_zero_bytes(bytes: &[u8]) -> Result<String, &'static str> {
+    let utf8 = to_utf8(bytes)
+        .ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")?;
+    Ok(from_bytes(&utf8))
+}
+
+/// Fails with the line of the first zero byte, which no text file has.
+pub fn refuse_zero_bytes(utf8: &[u8]) -> Result<(), String> {
+    match memchr::memchr(0, utf8) {
+        Some(at) => Err(format!("line {}: {ZERO_BYTE}", line_number(utf8, at))),
+        None => Ok(()),
     }
 }
 
-/// Decodes the contents of a file and removes its byte order mark. The error is a message for the
-/// user.
-pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
-    let wide = match (read_mark(bytes), bytes) {
-        (Marked::Utf16(text), _) => text,
-        (Marked::Unmarked, [1..=255, 0, 1..=255, 0, ..]) => utf16(bytes, u16::from_le_bytes),
-        (Marked::Unmarked, [0, 1..=255, 0, 1..=255, ..]) => utf16(bytes, u16::from_be_bytes),
-        (Marked::Utf8(text), _) | (Marked::Unmarked, text) => return Ok(from_bytes(text)),
-    };
-    match wide {
-        Some(text) if bytes.len().is_multiple_of(2) => Ok(text),
-        _ => Err("the file starts as UTF-16 but continues in another encoding: save it as UTF-8"),
-    }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let units: Vec<u16> =
-        bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
-    String::from_utf16(&units).ok()
+/// Returns the number of the line that contains the offset `at`, starting at 1.
+pub fn line_number(utf8: &[u8], at: usize) -> usize {
+    memchr::memchr_iter(b'\n', &utf8[..at]).count() + 1
 }
 
 /// Converts bytes to a string without loss. [`to_bytes`] reverses the conversion.
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn utf8_and_utf16_are_decoded_with_or_without_a_bom() {
+    fn only_a_byte_order_mark_selects_utf16() {
         let text = "id = \"grün\"";
         let wide =
             |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
@@ -146,11 +148,20 @@ mod tests {
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
             [b"\xff\xfe", &little[..]].concat(),
             [b"\xfe\xff", &big[..]].concat(),
-            little,
-            big,
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
-        assert!(decode(b"\xff\xfea").is_err());
+        for unmarked in [little, big] {
+            assert_eq!(decode(&unmarked), Err(format!("line 1: {ZERO_BYTE}")));
+        }
+        for invalid in [&b"\xff\xfea"[..], b"\xff\xfe\x00\xd8a\x00"] {
+            assert!(decode(invalid).is_err_and(|why| why.contains("starts as UTF-16")));
+        }
+    }
+
+    #[test]
+    fn invalid_bytes_are_kept_after_a_utf8_mark() {
+        let text = decode(b"\xef\xbb\xbfgr\xfcn").expect("it is text");
+        assert_eq!(to_bytes(&text), b"gr\xfcn");
     }
 }

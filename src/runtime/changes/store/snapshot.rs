@@ -12,7 +12,7 @@ use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree;
 use crate::tree::named_files::Recorded;
 use crate::tree::service::environment_file;
-use crate::tree::syntax::files::{Files, Seen};
+use crate::tree::syntax::files::{Files, Seen, mark_stored};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::secrets::hide_value;
 use crate::util::sort::{CollectMap, StableSort};
@@ -193,7 +193,7 @@ impl Snapshot {
     fn environment(&self) -> BTreeMap<String, Vec<String>> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (path, content) in self.environment_files() {
-            let values = environment_file::values_of(content)
+            let values = environment_file::values_of(&mark_stored(content))
                 .filter(|it| !it.values().any(|it| it.contains('\0')));
             let whole = || [(path.to_owned(), from_bytes(content))].into();
             for (name, value) in values.unwrap_or_else(whole) {
