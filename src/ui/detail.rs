@@ -2,7 +2,7 @@
 //! output.
 
 use super::page;
-use super::style::{Style, blanks, wrap};
+use super::style::{Style, blanks, paragraph, wrap};
 use crate::control::api::{Run, Shown};
 use crate::record::Line;
 use crate::record::analysis::condition::{Condition, Status};
@@ -124,13 +124,8 @@ fn format_heading(status: Status<'_>, context: RenderContext) -> String {
     };
     let (mark, colour) = page::styled_mark(status, context.style);
     let text = context.style.for_locale(&format!("{}: {text}", row.path));
-    let mut out = String::new();
-    for (at, line) in wrap(&text, context.columns - 3).iter().enumerate() {
-        let front = if at == 0 { context.style.paint(colour, mark) } else { " ".to_owned() };
-        out.push_str(&format!("{front} {line}\n"));
-    }
-    out.push('\n');
-    out
+    let mark = format!("{} ", context.style.paint(colour, mark));
+    paragraph(&mark, 2, &text, context.columns - 3) + "\n"
 }
 
 fn append_reason(state: String, reason: &str) -> String {

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use crate::record::format::printable;
-use crate::util::report;
+use crate::util::{layout, report};
 
 /// The default width of the output, in columns.
 pub const WIDTH: usize = 80;
@@ -134,41 +134,26 @@ pub fn redraw(text: &str) {
     report::exit_if_output_closed();
 }
 
-/// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible.
+/// Wraps `text` into lines of at most `width` columns, breaking at spaces where possible.
 /// Control characters are neutralized, so that text from a service or an operator cannot control
 /// the terminal.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut line = String::new();
-    let mut length = 0;
+    let words: Vec<_> = text.split_whitespace().map(printable).collect();
+    layout::wrap(&words.join(" "), width)
+}
 
-    for word in text.split_whitespace() {
-        let mut word: Vec<char> = printable(word).chars().collect();
-        if word.is_empty() {
-            continue;
-        }
-        if length > 0 && length + 1 + word.len() > width {
-            lines.push(std::mem::take(&mut line));
-            length = 0;
-        }
-        if word.len() > width {
-            let rest = word.split_off((word.len() - 1) / width * width);
-            lines.extend(word.chunks(width).map(String::from_iter));
-            word = rest;
-        }
+/// Wraps `text` to `room` columns. The first line follows `front`, and the others `indent` spaces.
+/// Each line has its newline.
+pub(crate) fn paragraph(front: &str, indent: usize, text: &str, room: usize) -> String {
+    let margin = blanks(indent);
+    let fronts = std::iter::once(front).chain(std::iter::repeat(margin.as_str()));
+    fronts.zip(wrap(text, room)).map(|(front, line)| format!("{front}{line}\n")).collect()
+}
 
-        if length > 0 {
-            line.push(' ');
-            length += 1;
-        }
-        length += word.len();
-        line.extend(word);
-    }
-
-    if length > 0 {
-        lines.push(line);
-    }
-    lines
+/// Wraps `text` to the default width, and indents every line.
+#[cfg(feature = "full")]
+pub(crate) fn indented(text: &str, indent: usize) -> String {
+    paragraph(&blanks(indent), indent, text, WIDTH - indent)
 }
 
 /// Returns the number of terminal columns that `text` occupies.
@@ -189,11 +174,7 @@ pub fn blanks(n: usize) -> String {
 /// Wraps `text`, and indents all lines except the first by `indent`.
 pub(crate) fn wrap_indented(text: &str, indent: usize) -> String {
     let first = text.len() - text.trim_start().len();
-    let mut out = String::new();
-    for (n, line) in wrap(text, WIDTH - indent).into_iter().enumerate() {
-        out += &format!("{}{line}\n", blanks(if n == 0 { first } else { indent }));
-    }
-    out
+    paragraph(&blanks(first), indent, text, WIDTH - indent)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ pub(crate) mod diagnostic;
 pub(crate) mod fstab;
 pub(crate) mod hash;
 pub(crate) mod input;
+pub(crate) mod layout;
 pub(crate) mod mounts;
 #[cfg(test)]
 pub(crate) mod property_tests;

@@ -11,6 +11,8 @@ use crate::control::target::{Target, invalid_response, query_each, warn_if_silen
 use crate::daemon::alerts;
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::settings::{self, Flag, Loaded, Setting, keys};
+use crate::ui::style::width;
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure};
 
 /// Show the daemon's settings and where each value comes from
@@ -132,25 +134,20 @@ fn format_settings(status: &DaemonSettings) -> String {
         None => "woodward is not running; a new daemon would use these settings:\n".to_owned(),
     };
     let key = keys::names().map(str::len).max().unwrap_or_default();
-    let value =
-        status.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
+    let value = status.settings.iter().map(|line| width(value_or_dash(&line.setting.value)));
     let value = value.max().unwrap_or_default().min(24);
+
+    let row = |label: String, setting: &Setting| {
+        [label, value_or_dash(&setting.value).to_owned(), setting.origin.clone()]
+    };
+    let mut rows = Vec::new();
     for SettingRow { setting, now } in &status.settings {
-        out.push_str(&format!(
-            "  {:<key$}  {:<value$}  {}\n",
-            setting.key,
-            value_or_dash(&setting.value),
-            setting.origin
-        ));
+        rows.push(row(setting.key.clone(), setting));
         if let Some(now) = now {
-            out.push_str(&format!(
-                "  {:>key$}  {:<value$}  {}\n",
-                "now",
-                value_or_dash(&now.value),
-                now.origin
-            ));
+            rows.push(row(format!("{:>key$}", "now"), now));
         }
     }
+    out.extend(layout::table(2, [Column::Fixed(key), Column::Fixed(value), Column::Left], &rows));
     out
 }
 

@@ -12,6 +12,7 @@ use crate::daemon::alerts::tester_without_daemon;
 use crate::daemon::trees::cannot_read_settings;
 use crate::plan::accounts;
 use crate::settings;
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure};
 
 /// How long to wait for a daemon, which gives each channel 30 seconds.
@@ -96,10 +97,12 @@ fn print_results(
             let note = if results.is_empty() { " no alert channel is configured" } else { "" };
             text += &format!("{trees}:{note}\n");
         }
+        let mut rows = Vec::new();
         for result in results {
             let verdict = if result.accepted { "accepted" } else { "FAILED" };
-            text += &format!("{:<13}  {verdict:<8}  {}\n", result.channel, result.answer);
+            rows.push([result.channel.clone(), verdict.to_owned(), result.answer.clone()]);
         }
+        text.extend(layout::table(0, [Column::Fixed(13), Column::Fixed(8), Column::Left], &rows));
     }
 
     if args.json {

@@ -6,6 +6,7 @@ use clap::Command;
 
 use super::guarantees;
 use crate::ui::style::{WIDTH, wrap_indented};
+use crate::util::layout;
 use crate::util::report::Code;
 
 /// The headings of `woodward --help`, each with its commands. The first group is all that one host
@@ -284,16 +285,7 @@ pub(in crate::cli) fn apply(program: Command) -> Command {
 
 /// Formats a name and its description as two columns, wrapping the description.
 fn two_column_row(name: &str, width: usize, text: &str) -> String {
-    let mut rows = String::new();
-    let mut line = format!("  {name:width$} ");
-    for word in text.split_whitespace() {
-        if line.chars().count() + 1 + word.chars().count() > WIDTH {
-            rows += &format!("{line}\n");
-            line = " ".repeat(width + 3);
-        }
-        line += &format!(" {word}");
-    }
-    rows + &line + "\n"
+    layout::definition(&format!("  {name}  "), text, width + 4, WIDTH)
 }
 
 /// Ends the help of each command with its guarantee, which `-h` leaves out, and with its examples.

@@ -6,7 +6,8 @@ use crate::control::resolve;
 use crate::settings::keys::KEYS as SETTINGS;
 use crate::tree::keys::{self, Apply, Help, Key, Keys, Kind};
 use crate::tree::{describe_foreign_key, suggest_key, why_unnecessary};
-use crate::ui::style::{WIDTH, wrap, wrap_indented};
+use crate::ui::style::{WIDTH, paragraph, wrap_indented};
+use crate::util::layout::pad;
 use crate::util::report::Failure;
 use crate::util::values;
 
@@ -263,10 +264,7 @@ fn heading(name: &str, about: &str) -> String {
 /// Formats one labelled fact, or nothing if `text` is empty.
 fn row(label: &str, text: &str) -> String {
     const INDENT: usize = 11;
-    let lines = wrap(text, WIDTH - INDENT);
-    let labels = std::iter::once(format!("  {label}:")).chain(std::iter::repeat(String::new()));
-    let rows = labels.zip(lines).filter(|(_, line)| !line.is_empty());
-    rows.map(|(label, line)| format!("{label:INDENT$}{line}\n")).collect()
+    paragraph(&pad(&format!("  {label}:"), INDENT), INDENT, text, WIDTH - INDENT)
 }
 
 fn describe_apply(apply: Apply) -> &'static str {

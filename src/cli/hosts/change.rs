@@ -14,7 +14,8 @@ use crate::control::hosts::link::Link;
 use crate::control::hosts::protocol::Request;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::format::printable;
-use crate::ui::style::{Colour, Style};
+use crate::ui::style::{Colour, Style, width};
+use crate::util::layout::{self, Column};
 use crate::util::report::Code;
 use crate::util::task::boxed;
 
@@ -235,19 +236,17 @@ impl<'a> Change<'a> {
             usize::MAX => String::new(),
             count => format!(", {count} hosts at a time"),
         };
-        let mut text = format!("plan{pace}:\n");
+        let mut rows = Vec::new();
         for (stage, host, steps) in steps() {
             let stage = if self.stages.len() > 1 { format!("{stage}. ") } else { String::new() };
-            let name = &self.hosts[host].name;
-            let width = self.name_width();
-            text +=
-                &format!("  {stage}{name:<width$}  {}\n", printable(&describe(steps).join("; ")));
+            let name = layout::pad(&self.hosts[host].name, self.name_width());
+            rows.push([stage + &name, printable(&describe(steps).join("; ")).into_owned()]);
         }
-        print(&(text + "\n"));
+        print(&format!("plan{pace}:\n{}\n", layout::table(2, [Column::Left; 2], &rows).concat()));
     }
 
     fn name_width(&self) -> usize {
-        self.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0)
+        self.hosts.iter().map(|host| width(&host.name)).max().unwrap_or(0)
     }
 
     /// Prints the result of each host, and returns the exit code. `why_skipped` is for hosts whose
@@ -304,16 +303,12 @@ impl<'a> Change<'a> {
         }
 
         let style = Style::for_stdout();
-        let width = if is_success { 0 } else { self.name_width() };
+        let name_width = if is_success { 0 } else { self.name_width() };
+        let columns = [Column::Fixed(name_width), Column::Fixed(7), Column::Left];
         for (names, result, colour, reason) in results {
             let mut lines = reason.lines().map(printable);
-            let gap = " ".repeat(9 - result.len());
-            let first = format!(
-                "{names:<width$}  {}{gap}{}",
-                style.paint(colour, result),
-                lines.next().unwrap_or_default()
-            );
-            text.extend([first.trim_end(), "\n"]);
+            let first = lines.next().unwrap_or_default().into_owned();
+            text.extend(layout::table(0, columns, &[[names, style.paint(colour, result), first]]));
             text.extend(lines.map(|line| format!("    {line}\n")));
         }
 

@@ -14,6 +14,7 @@ use crate::record::format::{is_within, printable};
 use crate::ui::page::{colour, columns};
 use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Colour, Style, redraw};
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
@@ -38,7 +39,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     report::print(&if site.json {
         format!("{:#}\n", as_json(site, &hosts, &query))
     } else {
-        table(site, &hosts)
+        page(site, &hosts)
     });
     Ok(exit_code(hosts.iter().filter_map(Surveyed::problem)))
 }
@@ -66,7 +67,7 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
         });
     }
     loop {
-        redraw(&table(site, &hosts.locked()));
+        redraw(&page(site, &hosts.locked()));
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
@@ -109,7 +110,7 @@ fn busy_mark(host: &Surveyed) -> String {
     }
 }
 
-fn table(site: &Site, hosts: &[Surveyed]) -> String {
+fn page(site: &Site, hosts: &[Surveyed]) -> String {
     let rows = by_urgency(hosts);
     let style = Style::for_stdout();
     let up = |verdict: &RowCondition| {
@@ -117,27 +118,20 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
         count.map_or("-".to_owned(), |count| format!("{}/{}", count.up, count.total))
     };
 
-    let name_width = rows.iter().map(|(host, _)| host.name.len()).fold(4, usize::max);
-    let up_width = rows.iter().map(|(_, verdict)| up(verdict).len()).fold(2, usize::max);
-    let width = rows.iter().map(|(host, _)| revision(host).len()).fold(8, usize::max);
-
-    let heading = format!(
-        "{:<name_width$}  CONDITION  {:>up_width$}  {:<width$}  DETAILS",
-        "HOST", "UP", "REVISION"
-    );
-    let mut text = style.paint(Colour::Dim, &heading) + "\n";
+    let mut cells = vec![["HOST", "CONDITION", "UP", "REVISION", "DETAILS"].map(str::to_owned)];
     for (host, verdict) in &rows {
-        let condition =
-            style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
-        let reason =
-            style.for_locale(&printable(&(verdict.reason.replace('\n', " ") + &busy_mark(host))));
-        let name = &host.name;
-        let up = up(verdict);
-        let revision = revision(host);
-        text += &format!(
-            "{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n"
-        );
+        let reason = verdict.reason.replace('\n', " ") + &busy_mark(host);
+        cells.push([
+            host.name.clone(),
+            style.paint(colour(verdict.condition), verdict.condition.name()),
+            up(verdict),
+            revision(host),
+            style.for_locale(&printable(&reason)),
+        ]);
     }
+    let alignment = [Column::Left, Column::Left, Column::Right, Column::Left, Column::Left];
+    let lines = layout::table(0, alignment, &cells);
+    let mut text = style.paint(Colour::Dim, lines[0].trim_end()) + "\n" + &lines[1..].concat();
 
     let counts: Vec<String> = rows
         .chunk_by(|(_, a), (_, b)| a.condition == b.condition)

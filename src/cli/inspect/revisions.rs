@@ -12,7 +12,8 @@ use crate::record::format::{self, printable};
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::stored_revisions;
 use crate::ui::page::columns;
-use crate::ui::style::{Style, blanks, width, wrap};
+use crate::ui::style::{Style, wrap};
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure};
 
 /// A longer result is shortened in the table.
@@ -180,7 +181,9 @@ fn table(revisions: &[RevisionEntry]) -> String {
         Some((at, _)) => format!("{}{}", &text[..at], Style::for_stdout().ellipsis()),
         None => text,
     };
-    let mut rows = vec![["#", "when", "by", "checkout", "result", "change"].map(str::to_owned)];
+    let has_commits = revisions.iter().any(|it| it.commit.is_some());
+    let checkout = if has_commits { "checkout" } else { "" };
+    let mut rows = vec![["#", "when", "by", checkout, "result", "change"].map(str::to_owned)];
     rows.extend(revisions.iter().map(|it| {
         [
             it.number.to_string(),
@@ -191,21 +194,10 @@ fn table(revisions: &[RevisionEntry]) -> String {
             change(it),
         ]
     }));
-    let widths =
-        [0, 1, 2, 3, 4].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
-    let has_commits = revisions.iter().any(|it| it.commit.is_some());
-    let padded: &[usize] = if has_commits { &[1, 2, 3, 4] } else { &[1, 2, 4] };
 
-    let mut text = String::new();
-    for row in &rows {
-        let mut line = format!("{:>1$}", row[0], widths[0] + 1);
-        for &column in padded {
-            line += &format!("  {}{}", row[column], blanks(widths[column] - width(&row[column])));
-        }
-        text += format!("{line}  {}", row[5]).trim_end();
-        text.push('\n');
-    }
-    text + &notices(revisions.iter())
+    let mut columns = [Column::Left; 6];
+    columns[0] = Column::Right;
+    layout::table(1, columns, &rows).concat() + &notices(revisions.iter())
 }
 
 fn details(revision: &RevisionEntry) -> String {

@@ -19,7 +19,7 @@ use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::format;
-use crate::ui::style::{WIDTH, blanks, width, wrap};
+use crate::ui::style::{WIDTH, blanks, paragraph, width, wrap};
 use crate::util::report::Failure;
 use fault::FaultKind;
 pub(crate) use fault::SimulatedFault;
@@ -168,11 +168,8 @@ impl<'p> Transcript<'p> {
             format_virtual_time(at),
             blanks(self.name_width.saturating_sub(width(name)))
         );
-        let lines = wrap(what, WIDTH.saturating_sub(width(&front)).max(20));
-        for (n, line) in lines.iter().enumerate() {
-            let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
-            let _ = writeln!(self.text, "{front}{line}");
-        }
+        let room = WIDTH.saturating_sub(width(&front)).max(20);
+        self.text += &paragraph(&front, width(&front), what, room);
     }
 
     /// Writes how many services are up.

@@ -1,7 +1,7 @@
 //! Renders the page of `woodward cluster status`: which nodes are alive, and where each group runs,
 //! since when and why.
 
-use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
+use super::style::{Colour, Style, WIDTH, blanks, indented, paragraph, width, wrap};
 use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
 use crate::cluster::survival::Answer;
 use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
@@ -16,7 +16,7 @@ const SECOND_COLUMN_START: usize = 18;
 const THIRD_COLUMN_END: usize = 45;
 const LAST_COLUMN_START: usize = 48;
 /// The indentation of the lines below the row of a group.
-const DETAIL_INDENT: &str = "    ";
+const DETAIL_INDENT: usize = 4;
 
 /// Renders the status page. Every line ends with a newline and fits in 80 columns.
 pub fn page(report: &ClusterReport, style: Style) -> String {
@@ -99,11 +99,11 @@ fn header(report: &ClusterReport, style: Style) -> String {
             ),
             None => format!("maintenance by {}: {nothing}", requester(request)),
         };
-        push_wrapped(&mut out, "", &text);
+        out += &indented(&text, 0);
     }
     if !status.differ.is_empty() {
         let text = format!("settings differ between nodes: {}", status.differ.join(", "));
-        push_wrapped(&mut out, "", &text);
+        out += &indented(&text, 0);
     }
 
     match status.term {
@@ -115,7 +115,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
             tenths(term.left),
             term.number
         )),
-        None => push_wrapped(&mut out, "", &format!("lease: none; {}", remedy(status))),
+        None => out += &indented(&format!("lease: none; {}", remedy(status)), 0),
     }
     out.push('\n');
     out
@@ -195,14 +195,8 @@ fn faulty_agents(status: &ClusterStatus, style: Style) -> String {
         let Some(fault) = &check.fault else { continue };
         let text =
             format!("fence agent {} failed its check for {}: {fault}", check.agent, check.node);
-        for (n, line) in wrap(&text, WIDTH - 2).iter().enumerate() {
-            let front = if n == 0 {
-                format!("{} ", style.paint(Colour::BoldRed, "!"))
-            } else {
-                "  ".to_owned()
-            };
-            out.push_str(&format!("{front}{line}\n"));
-        }
+        let mark = format!("{} ", style.paint(Colour::BoldRed, "!"));
+        out += &paragraph(&mark, 2, &text, WIDTH - 2);
     }
     out
 }
@@ -256,14 +250,8 @@ fn member_line(member: &status::Member, style: Style) -> String {
         (None, true) => ", leader".to_owned(),
         (None, false) => String::new(),
     };
-    let lines = wrap(&format!("{}{says}", member.member), WIDTH - 2);
-    let mut out = String::new();
-    for (n, line) in lines.iter().enumerate() {
-        let front =
-            if n == 0 { format!("{} ", style.paint(colour, mark)) } else { "  ".to_owned() };
-        out.push_str(&format!("{front}{line}\n"));
-    }
-    out
+    let mark = format!("{} ", style.paint(colour, mark));
+    paragraph(&mark, 2, &format!("{}{says}", member.member), WIDTH - 2)
 }
 
 fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
@@ -323,42 +311,35 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     if status.is_up(part) && verdict.condition != Condition::Healthy {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
-        push_wrapped(&mut out, DETAIL_INDENT, &text);
+        out += &indented(&text, DETAIL_INDENT);
     }
 
     if let Some((survival, host)) = report.survival(part) {
         let text = format!("it {}", without_causes(&survival.describe(host), part));
-        push_wrapped(&mut out, DETAIL_INDENT, &text);
+        out += &indented(&text, DETAIL_INDENT);
         if let Some(advice) = &survival.advice {
-            push_wrapped(&mut out, DETAIL_INDENT, advice);
+            out += &indented(advice, DETAIL_INDENT);
         }
     }
 
     match report.failsafe(part) {
-        Some(Failsafe::Ready) => push_wrapped(&mut out, DETAIL_INDENT, "failsafe mode is ready"),
+        Some(Failsafe::Ready) => out += &indented("failsafe mode is ready", DETAIL_INDENT),
         Some(Failsafe::Unavailable { reason }) => {
             let text = format!("failsafe mode is unavailable: {reason}");
-            push_wrapped(&mut out, DETAIL_INDENT, &text);
+            out += &indented(&text, DETAIL_INDENT);
         }
         Some(Failsafe::Active) | None => {}
     }
     if !part.differ.is_empty() {
         let text =
             format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
-        push_wrapped(&mut out, DETAIL_INDENT, &text);
+        out += &indented(&text, DETAIL_INDENT);
     }
 
     for text in avoided_nodes(part) {
-        push_wrapped(&mut out, DETAIL_INDENT, &text);
+        out += &indented(&text, DETAIL_INDENT);
     }
     out
-}
-
-/// Appends `text`, wrapped to the width of the page, with `indent` before each line.
-fn push_wrapped(out: &mut String, indent: &str, text: &str) {
-    for line in wrap(text, WIDTH - indent.len()) {
-        out.push_str(&format!("{indent}{line}\n"));
-    }
 }
 
 /// Describes the nodes on which a group has given up, with one sentence for each cause.

@@ -9,7 +9,7 @@ use crate::control::api::requests;
 use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
 use crate::control::cluster::status::{ClusterStatus, Seen};
 use crate::control::target::Target;
-use crate::ui::style::{Style, WIDTH, wrap};
+use crate::ui::style::{Style, indented};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
 use crate::util::values::quantities;
@@ -152,9 +152,7 @@ fn render(checks: &[FenceCheck], style: Style) -> String {
             (None, _) => "works: the power is off".to_owned(),
         };
         let text = format!("{} (level {})  {says}", check.agent, check.level);
-        for line in &wrap(&text, WIDTH) {
-            out.push_str(&format!("{line}\n"));
-        }
+        out += &indented(&text, 0);
     }
     let node = checks.first().map_or("", |check| check.node.as_str());
     out.push_str(&if can_fence(checks) {

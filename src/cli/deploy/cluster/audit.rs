@@ -15,7 +15,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::steady::steady;
 use crate::record::format;
 use crate::ui::story;
-use crate::ui::style::{Style, WIDTH, wrap};
+use crate::ui::style::{Style, WIDTH, blanks, paragraph};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::{pluralize, quantities};
 
@@ -162,10 +162,7 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
 fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let mut out = String::new();
     let mut say = |text: &str, indent: usize| {
-        for (n, line) in wrap(text, WIDTH - indent).iter().enumerate() {
-            let front = if n == 0 { indent.saturating_sub(2) } else { indent };
-            out.push_str(&format!("{}{line}\n", " ".repeat(front)));
-        }
+        out += &paragraph(&blanks(indent.saturating_sub(2)), indent, text, WIDTH - indent);
     };
 
     let nodes: std::collections::BTreeSet<&str> =

@@ -5,7 +5,8 @@ use super::{Connection, as_json};
 use crate::control::api::requests;
 use crate::control::cluster::status::{ClusterStatus, Foretold};
 use crate::control::target::Target;
-use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
+use crate::ui::style::{Style, WIDTH, indented, paragraph, width};
+use crate::util::layout::pad;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::tenths;
 
@@ -74,10 +75,10 @@ pub fn page(
     let name = forecasts.iter().map(|one| width(&one.group)).max().unwrap_or(0);
     let to = forecasts.iter().filter_map(|one| one.to.as_deref()).map(width).max().unwrap_or(0);
     for one in forecasts {
-        let front = format!("{:<name$}  {}", one.group, one.from);
+        let front = format!("{}  {}", pad(&one.group, name), one.from);
         let (place, text) = match (&one.to, &one.why) {
             (Some(node), note) => (
-                format!("to {node:<to$}"),
+                format!("to {}", pad(node, to)),
                 note.clone().unwrap_or_else(|| describe_takeover(status, one)),
             ),
             (None, why) => (
@@ -88,10 +89,7 @@ pub fn page(
 
         let front = format!("{front}  {place}  ");
         let room = WIDTH.saturating_sub(width(&front)).max(24);
-        for (n, line) in wrap(&text, room).iter().enumerate() {
-            let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
-            out.push_str(&format!("{front}{line}\n"));
-        }
+        out += &paragraph(&front, width(&front), &text, room);
     }
 
     let others: Vec<String> = status
@@ -103,9 +101,7 @@ pub fn page(
     if !others.is_empty() && !forecasts.is_empty() {
         out.push('\n');
         let text = format!("not affected: {}", others.join(", "));
-        for line in &wrap(&text, WIDTH) {
-            out.push_str(&format!("{line}\n"));
-        }
+        out += &indented(&text, 0);
     }
     if status.engine.is_some() && !forecasts.is_empty() {
         out.push_str(

@@ -14,7 +14,7 @@ use crate::daemon::trees::variable;
 use crate::tools::systemd::search_path::UnitSelection;
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tree::WrittenKey;
-use crate::ui::style::{WIDTH, blanks, wrap};
+use crate::ui::style::indented;
 use crate::units::explain::{Explained, Origin, explain};
 use crate::units::model::Why;
 use crate::units::modes::supervised_subtree;
@@ -250,9 +250,7 @@ fn format_lines(lines: &[Explained], written: &[WrittenKey]) -> String {
             line.key,
             hide(&[], &line.value)
         );
-        for text in wrap(&describe_origin(line, written), WIDTH - 4) {
-            out += &format!("{}{text}\n", blanks(4));
-        }
+        out += &indented(&describe_origin(line, written), 4);
     }
     out
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::tools::systemd::Rendered;
-use crate::ui::style::{WIDTH, blanks, wrap};
+use crate::ui::style::indented;
 use crate::units::manifest::{File, Step, What};
 use crate::units::{Mode, Weight, occurrences, surroundings};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
@@ -255,18 +255,18 @@ impl Report {
         let mut out = format!("{}: {units} for systemd {}{how}\n", self.tree, self.release);
         for Choice { path, mode, reason } in &self.choices {
             if self.lists_common || *mode != Mode::Native.name() {
-                out += &wrap_indented(&format!("{path}: {mode} mode. Reason: {reason}"), 2);
+                out += &indented(&format!("{path}: {mode} mode. Reason: {reason}"), 2);
             } else if *path == self.tree {
-                out += &wrap_indented(&format!("{path}: {mode} mode"), 2);
+                out += &indented(&format!("{path}: {mode} mode"), 2);
             }
         }
 
         for (first, paths) in self.grouped_deviations() {
             let accepted = if first.accepted { ", accepted" } else { "" };
             let head = format!("{}{accepted}: {}", first.name, first.text);
-            out += &wrap_indented(&head, 2);
+            out += &indented(&head, 2);
             if !surroundings::SELF_CONTAINED.contains(&first.name) {
-                out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
+                out += &indented(&format!("affects: {}", paths.join(", ")), 4);
             }
         }
         if !self.lists_common && self.deviations.iter().any(|found| found.common) {
@@ -278,7 +278,7 @@ impl Report {
 
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };
-            out += &wrap_indented(
+            out += &indented(
                 &format!("{unit}: does not fit the template unit shared by all instances: {what}"),
                 2,
             );
@@ -295,12 +295,4 @@ impl Report {
         }
         out
     }
-}
-
-/// Wraps text and indents each line.
-fn wrap_indented(text: &str, indent: usize) -> String {
-    wrap(text, WIDTH - indent)
-        .into_iter()
-        .map(|line| format!("{}{line}\n", blanks(indent)))
-        .collect()
 }

@@ -14,6 +14,7 @@ use crate::ui;
 use crate::ui::style::wrap_indented;
 use crate::ui::style::{Style, WIDTH, blanks, width};
 use crate::ui::svg;
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::{hide_key, hide_value};
 
@@ -131,13 +132,15 @@ fn table(rows: Vec<[String; 3]>) -> String {
     let name = rows.iter().map(|[name, ..]| width(name)).max().unwrap_or(0);
     let origin = rows.iter().map(|[.., origin]| width(origin)).max().unwrap_or(0);
     let room = WIDTH.saturating_sub(name + origin + 6);
+    let columns = [Column::Fixed(name), Column::Fixed(room), Column::Left];
+
     let mut text = String::new();
     for [key, value, from] in rows {
-        text += &format!("  {key}{}  {value}", blanks(name - width(&key)));
         if width(&value) <= room {
-            text += &format!("{}  {from}\n", blanks(room - width(&value)));
+            text.extend(layout::table(2, columns, &[[key, value, from]]));
         } else {
-            text += &format!("\n{}{from}\n", blanks(WIDTH.saturating_sub(origin)));
+            text.extend(layout::table(2, columns, &[[key, value, String::new()]]));
+            text += &format!("{}{from}\n", blanks(WIDTH.saturating_sub(origin)));
         }
     }
     text

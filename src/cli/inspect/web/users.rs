@@ -6,6 +6,7 @@ use std::path::Path;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::Args;
+use crate::util::layout::{self, Column};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::web::accounts;
 
@@ -20,11 +21,13 @@ pub(super) fn manage(args: &Args, file: &Path) -> Result<Code, Failure> {
         if all.is_empty() {
             print_stderr(format_args!("no accounts in {}", file.display()));
         }
-        let longest = all.iter().map(|(name, ..)| name.len()).max().unwrap_or(0);
+        let mut rows = Vec::new();
         for (name, role, has_password) in all {
             let login = if has_password { "password" } else { "proxy only" };
-            report::print(&format!("{name:<longest$}  {:<8}  {login}\n", role.name()));
+            rows.push([name, role.name().to_owned(), login.to_owned()]);
         }
+        let columns = [Column::Left, Column::Fixed(8), Column::Left];
+        report::print(&layout::table(0, columns, &rows).concat());
     } else if let (Some(name), Some(role)) = (&args.add_user, args.role) {
         let password = if args.no_password { None } else { Some(read_password(name)?) };
         accounts::add(file, name, role, password.as_deref()).map_err(failure)?;

@@ -6,6 +6,7 @@ use super::{Step, Why};
 use crate::record::Line;
 use crate::record::events::typed::EventData;
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable, span};
+use crate::util::layout;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
@@ -118,21 +119,5 @@ fn write_evidence(out: &mut String, step: &Step) {
 
 /// Appends `head`, and then `text` word-wrapped from column `indent`.
 fn wrap(out: &mut String, head: &str, indent: usize, text: &str) {
-    let mut line = format!("{head:<indent$}");
-    let mut begun = false;
-    for word in text.split_whitespace() {
-        if begun && line.chars().count() + 1 + word.chars().count() > WIDTH {
-            out.push_str(line.trim_end());
-            out.push('\n');
-            line = " ".repeat(indent);
-            begun = false;
-        }
-        if begun {
-            line.push(' ');
-        }
-        line.push_str(word);
-        begun = true;
-    }
-    out.push_str(line.trim_end());
-    out.push('\n');
+    out.push_str(&layout::definition(head, text, indent, WIDTH));
 }

@@ -12,7 +12,7 @@ use crate::record::events::steady::steady;
 use crate::record::events::typed::EventData;
 use crate::record::format;
 use crate::ui::cluster::why_not_running;
-use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
+use crate::ui::style::{Style, WIDTH, paragraph, width};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::{compact, tenths};
 
@@ -130,10 +130,7 @@ pub fn page(
     // Continuation lines are aligned with the text, not with its prefix.
     let mut say = |front: &str, text: &str| {
         let indent = width(front).max(2);
-        for (n, line) in wrap(text, WIDTH - indent).iter().enumerate() {
-            let front = if n == 0 { front.to_owned() } else { blanks(indent) };
-            out.push_str(&format!("{front}{line}\n"));
-        }
+        out += &paragraph(front, indent, text, WIDTH - indent);
     };
 
     let moment = |at| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));

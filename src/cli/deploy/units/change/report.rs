@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::Change;
 use crate::plan::files;
 use crate::tree::packaged::DIGEST_VARIABLE;
-use crate::ui::style::{blanks, width};
 use crate::units::forecast::{Because, Model, UnitChange, What};
+use crate::util::layout::{self, Column};
 use crate::util::report::{Code, Failure};
 
 /// The predicted effect on one unit.
@@ -57,10 +57,9 @@ impl Change<'_> {
         }
         out += "\n";
 
-        let wide = rows.iter().map(|row| width(&row.unit)).max().unwrap_or(0);
-        for ChangeRow { unit, what, because } in rows {
-            out += &format!("  {what:8}  {unit}{}  {because}\n", blanks(wide - width(&unit)));
-        }
+        let rows: Vec<_> =
+            rows.into_iter().map(|row| [row.what.to_owned(), row.unit, row.because]).collect();
+        out.extend(layout::table(2, [Column::Fixed(8), Column::Left, Column::Left], &rows));
         Ok(out)
     }
 

@@ -5,7 +5,7 @@ mod verify;
 use serde::Serialize;
 
 use crate::tools::systemd::search_path::UnitSelection;
-use crate::ui::style::{WIDTH, blanks, wrap};
+use crate::ui::style::indented;
 use crate::units::read::lint::{self, Finding, Level};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::pluralize;
@@ -112,9 +112,7 @@ fn row(finding: &Finding) -> Row<'_> {
 
 fn format_pitfalls() -> String {
     let one = |pitfall: &lint::Pitfall| {
-        let lines =
-            wrap(pitfall.means, WIDTH - 4).into_iter().map(|line| format!("{}{line}\n", blanks(4)));
-        format!("{} ({})\n{}", pitfall.name, pitfall.level, lines.collect::<String>())
+        format!("{} ({})\n{}", pitfall.name, pitfall.level, indented(pitfall.means, 4))
     };
     lint::all().map(one).collect()
 }
