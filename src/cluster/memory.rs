@@ -120,8 +120,11 @@ impl Memory {
     pub(super) fn open(context: &RunnerContext, etcd: Option<Etcd>, has_lease: bool) -> Memory {
         let RunnerContext { dispatcher, node, run, .. } = context;
         let durable = dispatcher.durable().clone();
-        let file =
-            dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-memory.json")));
+        let file = dispatcher
+            .saver()
+            .saved()
+            .state_directory()
+            .map(|it| it.join(format!("{node}.cluster-memory.json")));
         let copy = run.join("cluster-memory.json");
 
         let contents: Option<Contents> = match &file {

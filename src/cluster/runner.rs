@@ -265,7 +265,7 @@ impl GroupRunner {
     async fn load_saved(&mut self) -> Result<bool, String> {
         let dispatcher = self.context.dispatcher.clone();
         let group = self.group.clone();
-        let mut loading = Box::pin(dispatcher.load_saved(&group));
+        let mut loading = Box::pin(dispatcher.saver().load_group(dispatcher.changes(), &group));
         loop {
             tokio::select! {
                 loaded = &mut loading => return loaded.map(|()| true),

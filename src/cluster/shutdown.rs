@@ -51,8 +51,11 @@ impl EndedTermFile {
     pub(super) fn open(context: &RunnerContext, has_lease: bool) -> EndedTermFile {
         let RunnerContext { dispatcher, node, .. } = context;
         let durable = dispatcher.durable().clone();
-        let file =
-            dispatcher.durable_directory().map(|it| it.join(format!("{node}.ended-lease.json")));
+        let file = dispatcher
+            .saver()
+            .saved()
+            .state_directory()
+            .map(|it| it.join(format!("{node}.ended-lease.json")));
 
         let stored = match &file {
             Some(file) if !has_lease => durable.read(&Data::EndedLease, file),

@@ -25,8 +25,11 @@ pub(super) struct StopsFile {
 impl StopsFile {
     pub(super) fn open(context: &RunnerContext, has_lease: bool) -> StopsFile {
         let RunnerContext { dispatcher, node, run, .. } = context;
-        let file =
-            dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
+        let file = dispatcher
+            .saver()
+            .saved()
+            .state_directory()
+            .map(|it| it.join(format!("{node}.cluster-stops.json")));
 
         StopsFile::load(
             dispatcher.durable().clone(),

@@ -268,7 +268,7 @@ impl Member {
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
         let etcd = self.store.clone();
         let decisions = super::decision_store::DecisionStore { etcd, is_open: self.is_etcd_open };
-        dispatcher.save_groups_in(Box::new(decisions));
+        dispatcher.saver().save_groups_in(Box::new(decisions));
         let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.reporter);
         Joined { handle, task }
     }

@@ -24,9 +24,9 @@
 //! | `surviving_containers` | Finds out which Docker containers have outlived their services. |
 //! | `systemd` | Records which unit runs a tree, orders its stop, and keeps systemd from restarting it after a shutdown. |
 //!
-//! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's
-//! groups have types of their own, which its methods `changes`, `revisions` and `program_groups`
-//! return.
+//! Other modules reach all of this through a [`Handle`]. Changes, revisions, saved decisions and
+//! supervisord's groups have types of their own, which its methods `changes`, `revisions`, `saver`
+//! and `program_groups` return.
 
 mod access;
 pub mod apply;
@@ -98,7 +98,7 @@ pub struct Handle {
     revisions: Arc<changes::Revisions>,
     change_progress: Arc<changes::Progress>,
     images: Arc<changes::moved_images::MovedImages>,
-    saved: Arc<saved::Saved>,
+    saver: Arc<saved::Saver>,
     durable: durable::Durable,
     /// The number of stop signals that [`Handle::end`] has sent.
     own_stop_signals: Arc<std::sync::atomic::AtomicUsize>,
@@ -226,7 +226,7 @@ pub(crate) async fn start_with_saved(
     }
     handle.changes().resume(snapshots);
     spawn(handle.clone().resume_deferred());
-    spawn(handle.clone().tidy_saved());
+    spawn(handle.saver.clone().tidy());
     spawn(handle.record.clone().check_history());
     handle.keep_last_rows();
     (handle, ended)
@@ -469,6 +469,17 @@ impl Handle {
     /// Returns the running plans without their workers and without the children of their roots.
     pub(crate) fn plan_headers(&self) -> Vec<Arc<Plan>> {
         self.plans.load().iter().map(|plan| plan.header()).collect()
+    }
+
+    /// Returns the interface that saves and removes stops and variables.
+    pub(crate) fn saver(&self) -> &saved::Saver {
+        &self.saver
+    }
+
+    /// Returns the file and the variables of each running tree.
+    #[cfg(feature = "full")]
+    pub(crate) fn sources(&self) -> Vec<recovery::applied::Source> {
+        self.applied.load().sources().to_vec()
     }
 
     /// Returns the plan of the tree that contains `path`.

@@ -298,7 +298,7 @@ impl Task {
     fn publish_releases(&mut self) {
         let versions = self.current_config().versions;
         self.cluster.set_versions(versions);
-        self.reporter.set_sources(self.dispatcher.sources_of(None));
+        self.reporter.set_sources(self.dispatcher.sources());
     }
 
     fn report_lasting_silences(&mut self) {

@@ -151,7 +151,7 @@ impl Batch {
     ) -> Result<(), Failure> {
         let earlier = self.earlier.clone();
         let read = |files: &[PathBuf]| {
-            proposal::read_proposals(&earlier, files, vars, running, &handle.saved)
+            proposal::read_proposals(&earlier, files, vars, running, handle.saver.saved())
         };
         let mut files: Vec<PathBuf> =
             earlier.sources().iter().map(|source| source.file.clone()).collect();
@@ -161,7 +161,7 @@ impl Batch {
         }
 
         // A tree that is still invalid must not hold up the deploys of the others.
-        let still_invalid = NextStart::new(&earlier, &handle.saved).invalid_trees();
+        let still_invalid = NextStart::new(&earlier, handle.saver.saved()).invalid_trees();
         let installed =
             earlier.start_command().map(|command| command.files_now()).unwrap_or_default();
         for InvalidTree { id, installed: entry, .. } in &earlier.invalid {
@@ -206,7 +206,7 @@ impl Batch {
                     &[file],
                     &vars,
                     &running,
-                    &handle.saved,
+                    handle.saver.saved(),
                 )?;
             }
             Operation::Wanted(Wanted::Set(set)) => {
@@ -272,10 +272,10 @@ impl Batch {
 
         // The variables are saved only after the apply, which is too late for a refusal.
         if self.proposals.iter().any(|proposal| proposal.plan.failover.is_some()) {
-            handle.saved.check_sharing(&self.terms.save)?;
+            handle.saver.saved().check_sharing(&self.terms.save)?;
         }
         self.announce_moves(&running);
-        self.check_next_start(&handle.saved)?;
+        self.check_next_start(handle.saver.saved())?;
         self.check_directories()
     }
 }

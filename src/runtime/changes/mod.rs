@@ -425,7 +425,7 @@ impl Changes {
         }
         self.runtime.record.flush_events();
         self.revisions.publish(&machine);
-        self.runtime.review_saved();
+        self.runtime.saver.review();
         self.progress.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
         self.watch_for_recovery(&before, &machine);
         for effect in effects {
@@ -679,7 +679,7 @@ impl Changes {
                 continue;
             };
 
-            match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await
+            match self.runtime.saver.restore(&outcome.tree, ledger.saved_since(number), &who).await
             {
                 Ok(Some(text)) => notices.push(notice(&outcome.tree, text)),
                 Ok(None) => {}
@@ -778,7 +778,7 @@ impl Changes {
             if let Some(failure) = failure {
                 failure.message.push_str("; the variables were not saved");
             } else if !has_failed {
-                let unsaved = self.runtime.save_variables(tree, vars, who).await.err();
+                let unsaved = self.runtime.saver.save_variables(tree, vars, who).await.err();
                 *failure = unsaved
                     .map(|it| Failure { message: format!("applied, but {}", it.message), ..it });
             }

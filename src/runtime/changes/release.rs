@@ -38,7 +38,7 @@ impl Releases {
             handle.revisions.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
 
         let saved: BTreeMap<String, String> =
-            handle.saved.with_variables(tree, &[]).into_iter().collect();
+            handle.saver.saved().with_variables(tree, &[]).into_iter().collect();
         for (name, value) in &applied.sources().iter().find(|source| source.id == tree)?.vars {
             let value = match saved.get(name) {
                 None => Some(fingerprint(value)),

@@ -78,7 +78,7 @@ impl Changes {
 
             self.review_trials(tree, current.number).await;
 
-            let names = self.runtime.variables_as_saved(tree);
+            let names = self.runtime.saver.variables_as_saved(tree);
             if !names.is_subset(&current.saved_variables) {
                 self.feed(ChangeInput::Saved { tree: tree.clone(), names }).await;
             }

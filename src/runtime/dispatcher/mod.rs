@@ -78,7 +78,7 @@ use super::plans::table::WorkerTable;
 use super::probes::health::HealthMonitor;
 use super::recovery::applied::Applied;
 use super::recovery::state_log::StateLog;
-use super::saved::Saved;
+use super::saved::{Saved, Saver};
 use super::status::annotations::Annotations;
 use super::status::compact_view::CompactView;
 use super::status::publish::Publisher;
@@ -127,18 +127,29 @@ pub(super) async fn start(
     let durable = Durable::start(config.record.clone());
     let revisions =
         Revisions::open(applied.clone(), saved.clone(), &durable, config.run.clone(), snapshots);
+    let inbox = Inbox::default();
+    let running_plans = Arc::new(ArcSwap::from_pointee(plans.clone()));
+    let saver = Saver::new(
+        saved,
+        applied.clone(),
+        running_plans.clone(),
+        config.groups.clone(),
+        durable.clone(),
+        config.record.clone(),
+        inbox.clone(),
+    );
 
     let handle = Handle {
         os: config.os.clone(),
-        inbox: Inbox::default(),
+        inbox,
         view: Arc::new(ArcSwap::from_pointee(CompactView::default())),
         publication: Arc::default(),
         record: config.record.clone(),
-        plans: Arc::new(ArcSwap::from_pointee(plans.clone())),
+        plans: running_plans,
         applied,
         revisions: Arc::new(revisions),
         change_progress: Arc::new(Progress::new(&config.os)),
-        saved,
+        saver: Arc::new(saver),
         durable,
         images: Arc::default(),
         own_stop_signals: Arc::default(),
@@ -411,7 +422,7 @@ impl Dispatcher {
             starts: StartQueue::default(),
             requests: Requests::default(),
             annotations: Annotations::default(),
-            saved: handle.saved,
+            saved: handle.saver.saved().clone(),
             persistence,
             recovery: PanicRecovery::default(),
             stop_order: Default::default(),

@@ -1,22 +1,22 @@
 //! Keeps the stored decisions in line with those that this daemon knows.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::{Decisions, files};
+use super::{Decisions, Saver, files};
 use crate::record::format::is_within;
-use crate::runtime::Handle;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::durable::Data;
 use crate::util::task::{spawn, spawn_blocking};
 
-impl Handle {
+impl Saver {
     fn running_trees(&self) -> BTreeSet<String> {
         self.applied.load().sources().iter().map(|source| source.id.clone()).collect()
     }
 
     /// Updates the copy for the next daemon, has the files of the running trees restored if they
     /// disappear, and reports those that cannot be read. The caller holds the turn.
-    pub(super) fn guard_saved(&self) {
+    pub(super) fn guard(&self) {
         let known = self.saved.known.load_full();
         if let Some(copy) = &self.saved.copy {
             self.durable.copy(
@@ -68,18 +68,18 @@ impl Handle {
         self.record.set_storage_problem(&directory.display().to_string(), whole);
     }
 
-    /// Calls [`Handle::guard_saved`] soon, because a tree may have been added or removed.
-    pub(in crate::runtime) fn review_saved(&self) {
-        let handle = self.clone();
+    /// Calls [`Saver::guard`] soon, because a tree may have been added or removed.
+    pub(in crate::runtime) fn review(self: &Arc<Self>) {
+        let saver = self.clone();
         spawn(async move {
-            let _turn = handle.saved.turn.lock().await;
-            handle.guard_saved();
+            let _turn = saver.turn.lock().await;
+            saver.guard();
         });
     }
 
     /// Takes over the decisions in the files that the copy in the run state lacks. The services do
     /// not wait for this, because the disk may hang.
-    pub(super) async fn catch_up_with_files(self) {
+    pub(super) async fn catch_up_with_files(self: Arc<Self>) {
         if !self.saved.is_resumed {
             return;
         }
@@ -101,7 +101,7 @@ impl Handle {
                 |key: &str| self.saved.ended.iter().any(|it| key.strip_prefix("stop/") == Some(it));
             stored.retain(|key, _| before.contains_key(key) || !has_ended(key));
 
-            let _turn = self.saved.turn.lock().await;
+            let _turn = self.turn.lock().await;
             if !stored.is_empty() && stored != before && in_memory() == before {
                 let content = files::encode(&stored).into();
                 self.durable.put(
@@ -110,7 +110,7 @@ impl Handle {
                     content,
                 );
                 self.saved.update(|known| known.store(&tree, Ok(stored)));
-                self.guard_saved();
+                self.guard();
                 self.inbox.post(Input::SavedChanged);
             }
         }

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Saved, files, overlay};
+use super::{Saved, Saver, files, overlay};
 use crate::plan::ChildPath;
 use crate::record::events::history_tail;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::from_rfc3339;
-use crate::runtime::{Handle, Who};
+use crate::runtime::Who;
 use crate::tree::{self, Options};
 #[cfg(feature = "full")]
 use crate::util::atomic_file;
@@ -146,16 +147,10 @@ impl Saved {
     }
 }
 
-impl Handle {
-    /// Returns a message for everything that woodward was asked to keep and cannot read or write
-    /// now.
-    pub(crate) fn storage_warnings(&self) -> Vec<String> {
-        self.record.storage_problems()
-    }
-
+impl Saver {
     /// Hands the decisions that this daemon has started with to the writer, and removes the ended
     /// stops for good.
-    pub(in crate::runtime) async fn tidy_saved(self) {
+    pub(in crate::runtime) async fn tidy(self: Arc<Self>) {
         if let Some((why, copy)) = self.saved.copy_damage.as_ref().zip(self.saved.copy.as_ref()) {
             let text = format!(
                 "cannot read the copy of the saved stops and variables in {}: {why}; they apply again once they are read from the state directory or from etcd; the file is set aside as .damaged",
@@ -163,14 +158,14 @@ impl Handle {
             );
             self.record.report_loss("the copy of the saved stops and variables", text);
         }
-        self.review_saved();
+        self.review();
         spawn(self.clone().catch_up_with_files());
 
         for path in &self.saved.ended {
             let subject = format!("stop/{path}");
             loop {
-                let turn = self.saved.turn.lock().await;
-                if self.has_saved_stop(path) {
+                let turn = self.turn.lock().await;
+                if self.saved.has_stop(path) {
                     // The stop has been saved again.
                     break;
                 }

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Decision;
+use super::{Decision, Saver};
+use crate::runtime::Who;
 use crate::runtime::recovery::boot::NextStart;
-use crate::runtime::{Handle, Who};
 use crate::util::report::Failure;
 use crate::util::sort::CollectMap;
 use crate::util::task::spawn_blocking;
 
-impl Handle {
+impl Saver {
     fn flags_in_effect(&self, tree: &str) -> BTreeMap<String, String> {
         let applied = self.applied.load();
         applied
@@ -33,7 +33,7 @@ impl Handle {
 
     /// Makes the next start use the running values of these variables. Returns a note for the
     /// operator, unless there is nothing to change.
-    pub(in crate::runtime) async fn restore_saved(
+    pub(in crate::runtime) async fn restore(
         &self,
         tree: &str,
         names: BTreeSet<String>,
@@ -54,7 +54,7 @@ impl Handle {
         let decide = |(name, value): (String, Option<String>)| {
             (format!("var/{name}"), value.map(|value| Decision::new(Some(value), who)))
         };
-        let _turn = self.saved.turn.lock().await;
+        let _turn = self.turn.lock().await;
         let stored = self.store_decisions(tree, changes.into_iter().map(decide).collect()).await;
         stored.map_err(|failure| Failure {
             message: format!(
@@ -96,10 +96,11 @@ impl Handle {
         tree: &str,
         changes: Vec<(String, Option<String>)>,
     ) -> Option<String> {
-        let handle = self.clone();
+        let applied = self.applied.load_full();
+        let saved = self.saved.clone();
         let tree = tree.to_owned();
         let compare = move || {
-            let mut next = NextStart::new(&handle.applied.load_full(), &handle.saved);
+            let mut next = NextStart::new(&applied, &saved);
             let before = next.invalid_trees();
             next.variables.insert(tree, changes);
             next.invalid_trees()

@@ -3,14 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
+use super::saver::Storage;
+use super::{Changes, Decision, Decisions, Saver, SharedStore, files, overlay, variables};
 use crate::record::events::kinds::EventKind;
+use crate::runtime::Who;
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;
-use crate::runtime::changes::{Following, Terms};
+use crate::runtime::changes::{self, Following, Terms};
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::recovery::applied::Source;
-use crate::runtime::{Handle, Who};
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure};
 
@@ -68,7 +69,7 @@ pub(crate) fn store_variables(
     })
 }
 
-impl Handle {
+impl Saver {
     /// Saves the variables with which a tree runs, and returns the names of those that were not
     /// saved yet.
     pub(crate) async fn save_running_variables(
@@ -102,11 +103,6 @@ impl Handle {
         Ok(names)
     }
 
-    /// Returns the directory for what has to survive a reboot, if there is one.
-    pub(crate) fn durable_directory(&self) -> Option<&Path> {
-        self.saved.directory.as_deref()
-    }
-
     /// Sets the store for the decisions of failover groups.
     pub(crate) fn save_groups_in(&self, store: Box<dyn SharedStore>) {
         self.saved.store.get_or_init(|| store);
@@ -114,12 +110,16 @@ impl Handle {
 
     /// Reads the decisions of a group that is about to start here, and applies its variables. It
     /// retries until the store responds, because the group must not start without them.
-    pub(crate) async fn load_saved(&self, group: &str) -> Result<(), String> {
+    pub(crate) async fn load_group(
+        &self,
+        changes: changes::Changes,
+        group: &str,
+    ) -> Result<(), String> {
         let Some(store) = self.saved.store.get() else { return Ok(()) };
 
         let mut is_reported = false;
         let (_turn, entries) = loop {
-            let turn = self.saved.turn.lock().await;
+            let turn = self.turn.lock().await;
             match store.list(group).await {
                 Ok(entries) => break (turn, entries),
                 Err(why) if !is_reported => {
@@ -152,11 +152,8 @@ impl Handle {
                 let who =
                     Who { by: BY_THE_CLUSTER.to_owned(), text: Some("saved variables".to_owned()) };
                 let operation = Operation::Variables(vec![Source { vars, ..source }], Purpose::Set);
-                let applied = self
-                    .changes()
-                    .submit(operation, Terms { who, ..Terms::default() })
-                    .switched()
-                    .await;
+                let applied =
+                    changes.submit(operation, Terms { who, ..Terms::default() }).switched().await;
                 applied.map_err(|it| format!("cannot use its saved variables: {}", it.message))?;
             }
         }
@@ -164,7 +161,7 @@ impl Handle {
         self.saved.update(|known| {
             known.shared.insert(group.to_owned(), decisions);
         });
-        self.guard_saved();
+        self.guard();
         self.inbox.post(Input::SavedChanged);
         Ok(())
     }
@@ -189,7 +186,7 @@ impl Handle {
         vars: &[(String, String)],
         who: &Who,
     ) -> Result<(), Failure> {
-        let _turn = self.saved.turn.lock().await;
+        let _turn = self.turn.lock().await;
         let vars = overlay(&[], vars.to_vec());
         if let Ok(Storage::Cluster(_)) = self.storage(tree) {
             self.saved.check_sharing(&vars)?;
@@ -203,6 +200,7 @@ impl Handle {
     /// Gives variables their values from the tree files again, and removes their saved values.
     pub(crate) async fn unset_variables(
         &self,
+        changes: changes::Changes,
         file: Option<&Path>,
         names: &[String],
         terms: Terms,
@@ -212,7 +210,7 @@ impl Handle {
         let cannot = |why: String| {
             Failure::from(Refused::Broken(format!("cannot unset {}: {why}", names.join(", "))))
         };
-        let _turn = self.saved.turn.lock().await;
+        let _turn = self.turn.lock().await;
 
         let mut sources = Vec::new();
         let mut removals = Vec::new();
@@ -252,8 +250,8 @@ impl Handle {
         for (tree, keys) in removals.iter().filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>()
         {
             if let Ok(Storage::Directory(_)) = self.storage(tree) {
-                let changes: Changes = keys.iter().map(|key| (key.clone(), None)).collect();
-                let probed = self.probe(tree, changes).await;
+                let removal: Changes = keys.iter().map(|key| (key.clone(), None)).collect();
+                let probed = self.probe(tree, removal).await;
                 probed.map_err(|failure| {
                     cannot(format!("{}; nothing was changed", failure.message))
                 })?;
@@ -262,15 +260,14 @@ impl Handle {
 
         let terms =
             Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
-        let mut following =
-            self.changes().submit(Operation::Variables(sources, Purpose::Files), terms);
+        let mut following = changes.submit(Operation::Variables(sources, Purpose::Files), terms);
         following.switched().await?;
 
         for (tree, keys) in
             removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>()
         {
-            let changes: Changes = keys.into_iter().map(|key| (key, None)).collect();
-            let removed = self.store_decisions(&tree, changes).await;
+            let removal: Changes = keys.into_iter().map(|key| (key, None)).collect();
+            let removed = self.store_decisions(&tree, removal).await;
             removed.map_err(|failure| {
                 cannot(format!(
                     "the change was applied, but the saved value could not be removed: {}",
@@ -287,7 +284,7 @@ impl Handle {
     }
 
     /// Returns the source of the tree that was read from `file`, or the sources of all trees.
-    pub(crate) fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
+    fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
         let applied = self.applied.load();
         applied
             .sources()

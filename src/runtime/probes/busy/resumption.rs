@@ -40,7 +40,7 @@ impl Handle {
             Operation::Restart { only } => Verb::Restart { only },
             Operation::Stop { save: false } => Verb::Stop { with_dependents: false },
             _ => {
-                if let Err(failure) = self.stop_and_save(path, who).await {
+                if let Err(failure) = self.saver.stop_and_save(path, who).await {
                     self.record.fact(cancelled(&id, &interruption, &failure.message));
                 }
                 return;
