@@ -402,6 +402,31 @@ fn only_listed_files_open_paths_directly() {
     });
 }
 
+#[test]
+fn only_procfs_reads_proc() {
+    // The modules before `os` cannot use it, and the constructor of a host must not allocate.
+    let except = [
+        "os/procfs.rs",
+        "os/keeper/hosted.rs",
+        "keeper/",
+        "util/",
+        "plan/",
+        "safe_path/",
+        "tree/",
+        "import/",
+    ];
+    let reads = |line: &str| {
+        let calls = ["fs::read", "File::open(", "metadata(", "read_link("];
+        line.contains("\"/proc") && calls.iter().any(|call| line.contains(call))
+    };
+
+    check(|s| {
+        // These paths reach a file that is already open, and read nothing about a process.
+        let lines = s.product_code(&except).filter(|(_, line)| !line.contains("/proc/self/fd/{"));
+        lines.filter(|(_, line)| reads(line)).map(|(n, _)| (n, "use `os::procfs`".into())).collect()
+    });
+}
+
 /// Returns the name that precedes each occurrence of `call` in `line`. It is empty if an expression
 /// does.
 fn receivers<'a>(line: &'a str, call: &'a str) -> impl Iterator<Item = &'a str> {

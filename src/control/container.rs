@@ -12,6 +12,8 @@ use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
+use crate::os::procfs;
+
 /// Returns whether a daemon in another container is listening on this socket.
 pub(super) fn is_foreign_socket(socket: &Path) -> bool {
     let peer = UnixStream::connect(socket)
@@ -28,7 +30,7 @@ pub(super) fn is_foreign_run_state(run: &Path) -> bool {
     }
     // The kernel lists only the locks of processes in this PID namespace. It first waits for all
     // CPUs, which takes 10 ms or more unless the list was read a moment ago.
-    let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else {
+    let (Some(locks), Ok(meta)) = (procfs::text("locks"), file.metadata()) else {
         return false;
     };
     !lock_holders(&locks, meta.ino()).any(is_in_this_container)
@@ -40,17 +42,15 @@ pub(super) fn has_keeper(run: &Path) -> bool {
     let file = run.join("keeper.pid");
     let (Ok(pid), Ok(meta)) = (fs::read_to_string(&file), file.metadata()) else { return false };
 
-    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+    let locks = procfs::text("locks").unwrap_or_default();
     lock_holders(&locks, meta.ino()).any(|holder| holder.to_string() == pid.trim())
 }
 
 /// Returns the user that PID 1 runs as, unless that is root. It is another user only in a
 /// container.
 pub(super) fn init_user() -> Option<u32> {
-    let status = fs::read("/proc/1/status").ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    ids.split_ascii_whitespace().nth(1)?.parse().ok().filter(|uid| *uid != 0)
+    let [_, effective, ..] = procfs::of(1).status().users()?;
+    if effective == 0 { None } else { Some(effective) }
 }
 
 /// Returns the PIDs that hold a lock on this inode, given the contents of `/proc/locks`.
@@ -68,9 +68,8 @@ fn lock_holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
 /// Returns whether the process is in this container. A PID of 0 means that it is outside this PID
 /// namespace.
 fn is_in_this_container(pid: i32) -> bool {
-    let root = |path: &str| fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
     // A process whose root directory cannot be inspected counts as local.
-    pid != 0 && root(&format!("/proc/{pid}/root/")).is_none_or(|theirs| Some(theirs) == root("/"))
+    pid != 0 && !procfs::of(pid).has_other_root()
 }
 
 #[cfg(test)]

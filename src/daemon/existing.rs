@@ -1,10 +1,8 @@
 //! Recognizes the processes and the run state of a woodward that is already running.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::os;
+use crate::os::{self, procfs};
 use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
@@ -55,9 +53,7 @@ pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
 /// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same
 /// program, and otherwise `daemon` itself.
 pub(crate) fn keeper_of(daemon: i32) -> i32 {
-    let program = |pid: i32| {
-        std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| without_deleted_suffix(&exe))
-    };
+    let program = |pid: i32| procfs::of(pid).program();
     match os::Stat::of(daemon).parent() {
         Some(parent) if program(parent).is_some_and(|exe| Some(exe) == program(daemon)) => parent,
         _ => daemon,
@@ -66,15 +62,18 @@ pub(crate) fn keeper_of(daemon: i32) -> i32 {
 
 /// Returns whether a process is in the cgroup of a systemd unit, or below it.
 pub(crate) fn is_in_unit(pid: i32, unit: &str) -> bool {
-    let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let cgroups = procfs::of(pid).cgroups();
     // systemd puts an underscore before a name that could clash with a file of the cgroup.
-    cgroups.split(['/', '\n']).any(|name| name == unit || name.strip_prefix('_') == Some(unit))
+    cgroups
+        .as_str()
+        .split(['/', '\n'])
+        .any(|name| name == unit || name.strip_prefix('_') == Some(unit))
 }
 
 /// Returns the systemd service that contains a process. The manager of a user does not count.
 pub(crate) fn unit_of_process(pid: i32) -> Option<String> {
-    let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let mut names = cgroups.split(['/', '\n']);
+    let cgroups = procfs::of(pid).cgroups();
+    let mut names = cgroups.as_str().split(['/', '\n']);
 
     names.find(|name| name.ends_with(".service") && !name.starts_with("user@")).map(str::to_owned)
 }
@@ -82,47 +81,23 @@ pub(crate) fn unit_of_process(pid: i32) -> Option<String> {
 /// Returns the unit of which this process is a command, if systemd has started it directly.
 pub(crate) fn own_unit() -> Option<String> {
     std::env::var_os("INVOCATION_ID")?;
-    let parent = std::fs::read(format!("/proc/{}/comm", nix::unistd::getppid())).ok()?;
-
-    if parent != b"systemd\n" {
+    if !procfs::of(nix::unistd::getppid().as_raw()).has_name("systemd") {
         return None;
     }
     unit_of_process(std::process::id().cast_signed())
 }
 
-/// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the
-/// keeper runs the deleted file while a restarted daemon runs the new one.
-fn without_deleted_suffix(exe: &Path) -> PathBuf {
-    let path = exe.as_os_str().as_bytes();
-    OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
-}
-
 /// Makes a container start from scratch after it was killed with all its processes. In a shared PID
 /// namespace, its run state looks like that of a keeper that has crashed.
 pub(crate) fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
-    use std::os::unix::fs::MetadataExt;
-
-    let root = |path: &str| std::fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
-    let has_other_root = root("/proc/1/root/").is_some_and(|first| Some(first) != root("/"));
+    let has_other_root = procfs::of(1).has_other_root();
     // The root of another user's process cannot be inspected. `pause` is the first process of a
     // pod.
-    let is_in_pod = std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"pause\n");
+    let is_in_pod = procfs::of(1).has_name("pause");
 
     if (is_init || has_other_root || is_in_pod)
         && std::os::unix::net::UnixStream::connect(&places.socket).is_err()
     {
         woodward_keeper::forget_dead_run(&places.run);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replaced_executable_counts_as_the_same_program() {
-        for exe in ["/usr/bin/woodward", "/usr/bin/woodward (deleted)"] {
-            assert_eq!(without_deleted_suffix(Path::new(exe)), Path::new("/usr/bin/woodward"));
-        }
     }
 }

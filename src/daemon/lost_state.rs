@@ -17,7 +17,7 @@ use woodward_keeper::Noted;
 
 use super::existing::keeper_of;
 use crate::control::places::Places;
-use crate::os::{self, clock};
+use crate::os::{self, clock, procfs};
 use crate::record::events::fact::FactLine;
 use crate::record::events::history_tail;
 use crate::record::events::kinds::EventKind;
@@ -95,8 +95,7 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
 
 /// Returns the session leaders. A keeper starts its daemon and every service in a new session.
 fn session_leaders() -> Vec<i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let pids = procfs::pids().into_iter().flatten();
     pids.filter(|pid| {
         getsid(Some(Pid::from_raw(*pid))).is_ok_and(|session| session.as_raw() == *pid)
     })
@@ -107,19 +106,13 @@ fn session_leaders() -> Vec<i32> {
 /// first start waits for the search, so this is tested only for a process that already looks like
 /// one of woodward's.
 fn is_in_this_container(pid: i32) -> bool {
-    shares(pid, "pid") && is_same(Some(&proc(pid, "root/")), Some(Path::new("/")))
-}
-
-fn proc(pid: i32, file: &str) -> PathBuf {
-    PathBuf::from(format!("/proc/{pid}/{file}"))
+    shares(pid, "pid") && is_same(Some(&procfs::of(pid).path("root/")), Some(Path::new("/")))
 }
 
 /// Returns whether a process is in the same namespace of this kind as this process.
 fn shares(pid: i32, namespace: &str) -> bool {
-    is_same(
-        Some(&proc(pid, &format!("ns/{namespace}"))),
-        Some(&Path::new("/proc/self/ns").join(namespace)),
-    )
+    let link = format!("ns/{namespace}");
+    procfs::of(pid).inode(&link).is_some_and(|theirs| Some(theirs) == procfs::OWN.inode(&link))
 }
 
 /// Returns whether two paths lead to the same existing file.
@@ -140,9 +133,10 @@ impl Daemon {
     fn read(pid: i32) -> Option<Daemon> {
         // Reading the command line of a process that is stuck on a file server can block, so few
         // are read.
-        let channel = fs::read_link(proc(pid, &format!("fd/{}", woodward_keeper::CHANNEL))).ok()?;
+        let channel = procfs::of(pid).link(&format!("fd/{}", woodward_keeper::CHANNEL))?;
         let is_candidate = channel.as_os_str().as_bytes().starts_with(b"socket:")
-            && fs::metadata(proc(pid, "")).ok()?.uid() == nix::unistd::geteuid().as_raw()
+            && fs::metadata(procfs::of(pid).path("")).ok()?.uid()
+                == nix::unistd::geteuid().as_raw()
             && is_in_this_container(pid);
         if !is_candidate {
             return None;
@@ -153,7 +147,7 @@ impl Daemon {
         if !has_keeper {
             return None;
         }
-        let line = fs::read(proc(pid, "cmdline")).ok()?;
+        let line = procfs::of(pid).read("cmdline").ok()?;
         let words: Vec<&OsStr> = line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
         let value = |flag: &str| {
             words.windows(2).find(|pair| pair[0] == flag).map(|pair| PathBuf::from(pair[1]))
@@ -240,11 +234,13 @@ fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
 /// a process.
 fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
     ["fd/1", "fd/2"].into_iter().find_map(|fd| {
-        let link = fs::read_link(proc(pid, fd)).ok()?;
+        let link = procfs::of(pid).link(fd)?;
         let name = link.strip_prefix(pipes).ok()?.to_str()?;
-        let name =
-            name.strip_suffix(" (deleted)")
-                .or(is_same(Some(&link), Some(&proc(pid, fd))).then_some(name))?;
+        let name = name.strip_suffix(" (deleted)").or(is_same(
+            Some(&link),
+            Some(&procfs::of(pid).path(fd)),
+        )
+        .then_some(name))?;
         Some(name.strip_suffix(".fifo")?.split('+').next()?.to_owned())
     })
 }
@@ -252,7 +248,7 @@ fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
 /// Returns whether the standard output of a process is a log pipe in a run state that a keeper has
 /// locked.
 fn writes_to_a_running_woodward(pid: i32) -> bool {
-    let Ok(link) = fs::read_link(proc(pid, "fd/1")) else { return false };
+    let Some(link) = procfs::of(pid).link("fd/1") else { return false };
     let mut states = link.ancestors().filter(|dir| dir.ends_with("log")).filter_map(Path::parent);
     link.extension().is_some_and(|end| end == "fifo")
         && states.any(|run| woodward_keeper::served(run).is_some())

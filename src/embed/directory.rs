@@ -23,7 +23,7 @@ use super::RunOptions;
 use crate::os::channels::notify;
 use crate::os::keeper::last_stop;
 use crate::os::own_process::run_state;
-use crate::os::{self, clock};
+use crate::os::{self, clock, procfs};
 use crate::safe_path;
 use crate::util::atomic_file;
 use crate::util::task::spawn;
@@ -70,7 +70,7 @@ impl Owner {
             places: places.map(PathBuf::into_os_string).collect(),
             pid,
             started: clock::started(pid),
-            pid_namespace: fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino()),
+            pid_namespace: procfs::OWN.inode("ns/pid").map(|(_, inode)| inode),
             is_exclusive: options.handles_signals && options.directory.is_none(),
         }
     }

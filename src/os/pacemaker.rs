@@ -3,12 +3,12 @@
 //! A standby has no daemon, which looks like a host whose woodward has died. Starting the tree
 //! there would run it twice, so commands must not advise that.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use woodward_engine::Time;
 
+use crate::os::procfs;
 use crate::util::atomic_file;
 
 /// The file in a history directory that says that Pacemaker started the last run.
@@ -20,7 +20,7 @@ const STOP_DEADLINE: &str = "stop-deadline";
 /// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible
 /// to every user.
 pub(crate) fn is_running() -> bool {
-    let Ok(sockets) = File::open("/proc/net/unix") else { return false };
+    let Ok(sockets) = procfs::open("net/unix") else { return false };
     BufReader::new(sockets).split(b'\n').map_while(Result::ok).any(|line| is_its_socket(&line))
 }
 

@@ -7,6 +7,7 @@ use std::{fmt, fs};
 
 use super::input::hang;
 use super::mounts::{self, Mount};
+use crate::util::process_status::ProcessStatus;
 
 const FSTAB: &str = "/etc/fstab";
 /// The number of symbolic links that Linux follows in one path.
@@ -223,10 +224,7 @@ pub(crate) fn is_in_force() -> bool {
 /// Returns whether this is a container in which nothing acts on fstab. Images often keep the fstab
 /// of the machine that they were made from.
 fn is_stale_in_a_container(mounts: &[Mount]) -> bool {
-    let status = fs::read_to_string("/proc/1/status").unwrap_or_default();
-    let bounds = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:")?.trim(), 16).ok());
+    let bounds = ProcessStatus::read("/proc/1/status").mask("CapBnd");
     let cannot_mount = bounds.is_some_and(|bounds| bounds & SYS_ADMIN == 0);
 
     let inode = |path: &str| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));

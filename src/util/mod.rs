@@ -9,6 +9,7 @@ pub(crate) mod hash;
 pub(crate) mod input;
 pub(crate) mod layout;
 pub(crate) mod mounts;
+pub(crate) mod process_status;
 #[cfg(test)]
 pub(crate) mod property_tests;
 pub(crate) mod quota;

@@ -30,6 +30,7 @@ use super::accounts::{Accounts, Role};
 use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
 use crate::net::renewed::Reloadable;
+use crate::os::procfs;
 use crate::util::report::{Code, Failure};
 
 /// The header in which the page sends its session's token with every request.
@@ -440,7 +441,7 @@ pub fn new_key() -> String {
 /// name survives a restart of the console, so that old cookies do not pile up.
 fn cookie_name(listen: SocketAddr) -> String {
     let mut hasher = DefaultHasher::new();
-    let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot = procfs::read("sys/kernel/random/boot_id").unwrap_or_default();
     (nix::unistd::gethostname().unwrap_or_default(), boot, listen).hash(&mut hasher);
     format!("woodward_{}_{:08x}", listen.port(), hasher.finish() >> 32)
 }

@@ -10,6 +10,7 @@ use crate::control::target::{self, Target};
 use crate::daemon::trees::{
     absolute, cannot_read_settings, linked_directory, through_links, variable,
 };
+use crate::os::procfs;
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Output, Passes, Plan};
 use crate::record::format::printable;
@@ -23,7 +24,7 @@ use crate::tree::{self, Options};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::sort::{CollectMap, StableSort};
+use crate::util::sort::StableSort;
 use crate::util::values::{encoding, shell_quote};
 
 /// Start a tree at boot, without starting or stopping anything now
@@ -223,16 +224,12 @@ fn choose_entry(file: &Path, id: &str) -> Result<PathBuf, Failure> {
 /// Returns the environment and the working directory of a daemon that an operator has started.
 /// Those of a unit are what this command is meant to correct.
 fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
-    let process = PathBuf::from(format!("/proc/{}", endpoint.daemon.pid));
-    let arguments = input::read(&process.join("cmdline")).ok()?;
-    if arguments.split(|byte| *byte == 0).any(|argument| argument == b"--notified") {
+    let pid = endpoint.daemon.pid.cast_signed();
+    let arguments = procfs::of(pid).arguments();
+    if arguments.is_empty() || arguments.iter().any(|argument| argument == "--notified") {
         return None;
     }
-
-    let text = encoding::from_bytes(&input::read(&process.join("environ")).ok()?);
-    let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
-    let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
-    Some((environment, process.join("cwd").read_link().ok()?))
+    Some((crate::os::environment_of(pid), procfs::of(pid).link("cwd")?))
 }
 
 /// Returns a daemon's working directory with the symbolic links through which its shell has entered

@@ -29,7 +29,7 @@ use crate::daemon::trees::{
 };
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id, variable};
 use crate::daemon::{left_out, lost_state};
-use crate::os;
+use crate::os::{self, procfs};
 use crate::record::destinations::console::json_message;
 use crate::runtime::recovery::applied::Applied;
 use crate::settings::{self, Flag, Format, Settings};
@@ -523,8 +523,11 @@ fn is_soon_orphan(pid: i32) -> bool {
 /// Returns whether `pid` is a `woodward daemon` that has lost its keeper, or has exited since it
 /// responded.
 fn is_orphan(pid: i32) -> bool {
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    line.is_empty() || line.split(|b| *b == 0).nth(1) == Some(b"daemon") && keeper_of(pid) == pid
+    match procfs::of(pid).arguments().as_slice() {
+        [] => true,
+        [_, command, ..] => command == "daemon" && keeper_of(pid) == pid,
+        [_] => false,
+    }
 }
 
 /// Builds the command line of the daemon.

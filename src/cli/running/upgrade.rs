@@ -9,7 +9,7 @@ use crate::cli::deploy::cluster::Membership;
 use crate::control::api::{Daemon, requests};
 use crate::control::client::{Client, Endpoint, IntoRoute, replaceable_daemon_pid};
 use crate::control::target::Target;
-use crate::os::clock;
+use crate::os::{clock, procfs};
 use crate::plan::accounts;
 use crate::record::events::typed::Notice;
 use crate::record::format::printable;
@@ -99,7 +99,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         // The PID that the daemon reports is that of another process if it runs in another PID
         // namespace.
         let pid = client.wait(replaceable_daemon_pid(&endpoint.socket));
-        let running = pid.and_then(|pid| inode(Path::new(&format!("/proc/{pid}/exe"))).ok());
+        let running = pid.and_then(|pid| inode(&procfs::of(pid).path("exe")).ok());
         if running.is_some_and(|running| running != wanted) {
             let why = format!("{trees}: the keeper could not execute {}", file.display());
             left_out(

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use crate::daemon::drop_in::sections::{Sections, start_keys};
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, expand_home, own_status, umask};
+use crate::import::supervisord::own::{OwnSettings, expand_home, umask};
+use crate::os::procfs;
 use crate::plan::supervisord::{DropIn, Level};
 
 /// The most rotated files of the activity log.
@@ -120,7 +121,7 @@ impl Configuration {
 fn inherited_ignored_signals() -> Option<u64> {
     let handled =
         [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGHUP, libc::SIGCHLD, libc::SIGUSR2];
-    let ignored = u64::from_str_radix(&own_status("SigIgn:")?, 16).ok()?;
+    let ignored = procfs::OWN.status().mask("SigIgn")?;
 
     Some(handled.into_iter().fold(ignored, |mask, signal| mask & !(1 << (signal - 1))))
 }

@@ -5,7 +5,6 @@
 //! command lines.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +12,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::os::channels::listeners::Listeners;
-use crate::os::{TreeGroup, clock};
+use crate::os::{TreeGroup, clock, procfs};
 use crate::plan::{ChildPath, Health, WorkerPlan, accounts, external, sockets};
 use crate::runtime::probes::readiness::probed_address;
 use crate::util::fstab::{self, BareMounts};
@@ -54,7 +53,7 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn read(trees: HashMap<String, bool>) -> Host {
-        let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
+        let namespace = procfs::OWN.link("ns/net").unwrap_or_default();
         Host {
             bare: BareMounts::read(),
             mounts: mounts::read().unwrap_or_default(),

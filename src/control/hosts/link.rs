@@ -23,7 +23,7 @@ use super::Process;
 use super::mux::Mux;
 use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
 use crate::control::api::ApiError;
-use crate::os::clock;
+use crate::os::{clock, procfs};
 use crate::record::format::{printable, span};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
@@ -332,11 +332,9 @@ impl Drop for Ssh {
 }
 
 fn kill_descendants(pid: u32) {
-    let children =
-        std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    for child in children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()) {
-        kill_descendants(child);
-        let _ = kill(Pid::from_raw(child as i32), Signal::SIGKILL);
+    for child in procfs::of(pid.cast_signed()).children() {
+        kill_descendants(child.cast_unsigned());
+        let _ = kill(Pid::from_raw(child), Signal::SIGKILL);
     }
 }
 

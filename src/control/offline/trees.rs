@@ -172,10 +172,7 @@ impl LastKnown {
 /// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its
 /// environment. A process that has overwritten its environment is not recognized.
 pub(super) fn belongs_to_service(pid: i32, path: &str) -> bool {
-    let wanted = format!("WOODWARD_PATH={path}");
-    std::fs::read(format!("/proc/{pid}/environ")).is_ok_and(|environ| {
-        environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes())
-    })
+    crate::os::environment_of(pid).get("WOODWARD_PATH").is_some_and(|own| own == path)
 }
 
 /// Returns the IDs of the trees that the daemon was last running, in start order.

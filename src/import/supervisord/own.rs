@@ -10,6 +10,7 @@ use super::source::Source;
 use super::values::{home_of, parse_bool, parse_size, parse_umask};
 use crate::import::size::Totals;
 use crate::import::{Asked, expansion};
+use crate::util::process_status::ProcessStatus;
 
 /// The attributes that programs inherit from the keeper, and that the daemon changes for itself.
 struct Inherited {
@@ -30,7 +31,7 @@ pub(crate) fn umask() -> Option<u32> {
     match INHERITED.get() {
         Some(inherited) => Some(inherited.umask),
         // umask(2) would have to change it, which affects the other threads.
-        None => parse_umask(&own_status("Umask:")?),
+        None => parse_umask(ProcessStatus::read("/proc/self/status").field("Umask")?),
     }
 }
 
@@ -38,12 +39,6 @@ pub(crate) fn umask() -> Option<u32> {
 /// them.
 pub(super) fn open_files() -> Option<(u64, u64)> {
     INHERITED.get()?.open_files
-}
-
-/// Returns a field of this process's status in `/proc`.
-pub(crate) fn own_status(field: &str) -> Option<String> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
 }
 
 /// Expands a leading `~` or `~user`. As in Python, the path stays unchanged if that home is

@@ -13,8 +13,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
-use super::cgroup::{directory_of, group_of};
-use crate::os::process::process_tree::{Stat, is_dying};
+use super::cgroup::directory_of;
+use crate::os::process::process_tree::is_dying;
+use crate::os::procfs;
 use crate::plan::resources::{LEAVES, without_leaf};
 
 /// The extended attributes with which systemd marks a delegated cgroup. Only root can read the
@@ -30,7 +31,7 @@ pub(crate) struct SharedService(String);
 impl SharedService {
     /// Returns the service that this process shares, if there is one.
     pub(crate) fn of_this_process() -> Option<SharedService> {
-        SharedService::at(&directory_of(without_leaf(&group_of("self")?))?)
+        SharedService::at(&directory_of(without_leaf(&procfs::OWN.cgroups().unified()?))?)
     }
 
     fn at(cgroup: &Path) -> Option<SharedService> {
@@ -117,22 +118,17 @@ fn is_delegated(cgroup: &Path) -> bool {
 /// Returns whether one of `processes` neither runs this program nor descends from one of them that
 /// does. The keeper, the daemon and a command such as `run -d` all run this program.
 fn has_other_program(processes: &HashSet<i32>) -> bool {
-    let own = program_of("self");
+    let own = procfs::OWN.program();
     let parent_here =
-        |pid: &i32| Stat::of(*pid).parent().filter(|parent| processes.contains(parent));
+        |pid: &i32| procfs::Stat::of(*pid).parent().filter(|parent| processes.contains(parent));
     let is_own = |pid: i32| {
         let mut lineage = std::iter::successors(Some(pid), parent_here).take(processes.len());
-        own.is_some() && lineage.any(|pid| program_of(&pid.to_string()) == own)
+        own.is_some() && lineage.any(|pid| procfs::of(pid).program() == own)
     };
 
-    processes.iter().any(|&pid| !is_own(pid) && !Stat::of(pid).has_ended() && !is_dying(pid))
-}
-
-/// Returns the path of a process's executable, even if an upgrade has replaced that file.
-fn program_of(process: &str) -> Option<Vec<u8>> {
-    let link = fs::read_link(format!("/proc/{process}/exe")).ok()?;
-    let path = link.as_os_str().as_bytes();
-    Some(path.strip_suffix(b" (deleted)").unwrap_or(path).to_vec())
+    processes
+        .iter()
+        .any(|&pid| !is_own(pid) && !procfs::Stat::of(pid).has_ended() && !is_dying(pid))
 }
 
 #[cfg(test)]

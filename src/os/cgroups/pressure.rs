@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::os::keeper::client::Client;
 use crate::os::process::container::{Wrapped, wrapped_by};
-use crate::os::{Os, clock};
+use crate::os::{Os, clock, procfs};
 
 /// The window of the kernel's `avg10` averages.
 const AVERAGE_WINDOW: Duration = Duration::from_secs(10);
@@ -120,7 +120,7 @@ impl Os {
                 let mut found = vec![pid];
                 let mut next = 0;
                 while let Some(&parent) = found.get(next) {
-                    found.extend(crate::os::process::process_tree::children(parent));
+                    found.extend(procfs::of(parent).children());
                     next += 1;
                 }
                 found
@@ -163,16 +163,15 @@ fn cgroup_pressure(dir: &Path) -> Option<Pressure> {
 }
 
 fn machine_pressure() -> Option<Pressure> {
-    let read = |name: &str, scope: &str| {
-        parse_avg10(&fs::read_to_string(Path::new("/proc/pressure").join(name)).ok()?, scope)
-    };
+    let read =
+        |name: &str, scope: &str| parse_avg10(&procfs::text(format!("pressure/{name}"))?, scope);
     let cpu = read("cpu", "some")?;
     let (io, memory) = (read("io", "full").unwrap_or(0.0), read("memory", "full").unwrap_or(0.0));
     Some(Pressure::Stall { source: Source::Machine, cpu, io, memory })
 }
 
 fn load() -> Pressure {
-    let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let text = procfs::text("loadavg").unwrap_or_default();
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
     match text.split(' ').next().and_then(|minute| minute.parse::<f64>().ok()) {
         Some(minute) => Pressure::Load(minute / cpus as f64),
@@ -188,15 +187,11 @@ fn parse_avg10(text: &str, scope: &str) -> Option<f64> {
 
 /// Returns a process's proportional set size in bytes, or its resident set size as a fallback.
 fn proportional_set_size(pid: i32) -> Option<u64> {
-    let kilobytes = |text: &str, name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-        line.trim().trim_end_matches(" kB").parse::<u64>().ok()
-    };
-    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok();
-    let rollup = rollup.and_then(|text| kilobytes(&text, "Pss:"));
-    // The process name in this file may not be valid UTF-8.
-    let status = || fs::read(format!("/proc/{pid}/status")).ok();
-    let rss = || kilobytes(&String::from_utf8_lossy(&status()?), "VmRSS:");
+    let process = procfs::of(pid);
+    let kilobytes = |value: &str| value.trim().trim_end_matches(" kB").parse::<u64>().ok();
+    let rollup = procfs::text(process.path("smaps_rollup")).unwrap_or_default();
+    let rollup = rollup.lines().find_map(|line| kilobytes(line.strip_prefix("Pss:")?));
+    let rss = || kilobytes(process.status().field("VmRSS")?);
     rollup.or_else(rss).map(|kilobytes| kilobytes * 1024)
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::limits::read_oom_kills;
+use crate::os::procfs;
 use crate::plan::resources::without_leaf;
 use crate::util::mounts;
 
@@ -23,11 +24,10 @@ pub(crate) struct SharedMemoryLimit {
 impl SharedMemoryLimit {
     /// Finds the cgroup, which may be mounted read-only.
     pub(crate) fn find() -> Option<SharedMemoryLimit> {
-        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let groups = procfs::OWN.cgroups();
         let mounts = mounts::read().ok()?;
 
-        groups.lines().find_map(|line| {
-            let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        groups.entries().find_map(|(controllers, group)| {
             let (file_system, limit, events) = match controllers {
                 "" => ("cgroup2", "memory.max", "memory.events"),
                 "memory" => ("cgroup", "memory.limit_in_bytes", "memory.oom_control"),

@@ -1,7 +1,7 @@
 //! Finds the processes that are using an address that a service wants to bind.
 
 use std::collections::HashSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
+use crate::os::procfs;
 use crate::plan::Address;
 use crate::util::sort::StableSort;
 
@@ -51,21 +52,19 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
         return Some(());
     }
 
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let pids = procfs::pids().into_iter().flatten();
     // Search processes with many descriptors last, since a keeper has a thousand in reserve. Linux
     // reports the count only from 6.2 on.
     let number =
-        |pid: i32| fs::metadata(format!("/proc/{pid}/fd")).map_or(0, |directory| directory.len());
+        |pid: i32| fs::metadata(procfs::of(pid).path("fd")).map_or(0, |directory| directory.len());
     let sized = pids.map(|pid| in_time().map(|()| (number(pid), pid)));
     let mut sized = sized.collect::<Option<Vec<_>>>()?;
     sized.stable_sort();
 
     for (_, pid) in sized {
         in_time()?;
-        for descriptor in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
+        for (_, link) in procfs::of(pid).open_files().into_iter().flatten() {
             in_time()?;
-            let link = fs::read_link(descriptor.path()).unwrap_or_default();
             if link.to_str().is_some_and(|link| sockets.contains(link)) {
                 found.push(pid);
                 break;
@@ -75,11 +74,9 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     Some(())
 }
 
-/// Returns each listening TCP socket in `tables`, which is `/proc/net` or `/proc/PID/net`, with its
-/// address.
-pub(in crate::os) fn tcp_listeners(tables: &str) -> Vec<(SocketAddr, String)> {
-    let tables =
-        ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("{tables}/{name}")).ok());
+/// Returns each listening TCP socket in the network namespace of a process, with its address.
+pub(in crate::os) fn tcp_listeners(process: procfs::Process) -> Vec<(SocketAddr, String)> {
+    let tables = ["net/tcp", "net/tcp6"].into_iter().filter_map(|name| process.open(name).ok());
     tables
         .flat_map(|table| leading_lines_in_state(BufReader::new(table), Some(TCP_LISTEN)))
         .filter_map(|line| parse_socket(&line))
@@ -96,7 +93,7 @@ fn conflicting_inet_sockets(
 ) -> Option<HashSet<String>> {
     let mut found = HashSet::new();
     let Ok(wanted) = Address::parse(wanted) else { return Some(found) };
-    for table in protocols.iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok()) {
+    for table in protocols.iter().filter_map(|name| procfs::open(format!("net/{name}")).ok()) {
         for line in leading_lines_in_state(BufReader::new(table), state) {
             in_time()?;
             if let Some((address, link)) = parse_socket(&line)
@@ -151,7 +148,7 @@ fn conflicting_unix_sockets(
         if Path::new(path) == file && holds_address { socket_link(inode) } else { None }
     };
     let mut found = HashSet::new();
-    let Ok(table) = File::open("/proc/net/unix") else { return Some(found) };
+    let Ok(table) = procfs::open("net/unix") else { return Some(found) };
     // A path may not be valid UTF-8.
     for line in BufReader::new(table).split(b'\n').map_while(Result::ok).skip(1) {
         in_time()?;

@@ -1,10 +1,10 @@
 //! A snapshot of the listening TCP sockets of this host, which tells whose socket a probe reaches.
 
-use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use super::address_holders::tcp_listeners;
+use crate::os::procfs;
 
 /// Listening sockets, each with its address and its name in the links of `/proc/PID/fd`.
 #[derive(Clone, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Listeners(Vec<(SocketAddr, String)>);
 impl Listeners {
     /// Returns the sockets that are listening now.
     pub(crate) fn now() -> Listeners {
-        Listeners(tcp_listeners("/proc/net"))
+        Listeners(tcp_listeners(procfs::OWN))
     }
 
     /// Returns the sockets that accept connections to `address`. There are none if it belongs to
@@ -42,8 +42,8 @@ impl Listeners {
     /// Returns the sockets that one of these processes has open.
     #[cfg(feature = "full")]
     pub(crate) fn held_by(&self, pids: impl IntoIterator<Item = i32>) -> Listeners {
-        let open: std::collections::HashSet<PathBuf> =
-            pids.into_iter().filter_map(open_files).flatten().collect();
+        let files = pids.into_iter().filter_map(|pid| procfs::of(pid).open_files()).flatten();
+        let open: std::collections::HashSet<PathBuf> = files.map(|(_, file)| file).collect();
         Listeners(
             self.0
                 .iter()
@@ -65,33 +65,16 @@ impl Listeners {
     /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not
     /// be inspected.
     pub(crate) fn are_held_by(&self, pid: i32) -> Option<bool> {
-        Some(
-            open_files(pid)?
-                .any(|link| self.0.iter().any(|(_, socket)| link.as_os_str() == socket.as_str())),
-        )
+        let is_ours =
+            |file: PathBuf| self.0.iter().any(|(_, link)| file.as_os_str() == link.as_str());
+        Some(procfs::of(pid).open_files()?.any(|(_, file)| is_ours(file)))
     }
 
     /// Returns the PID and the name of the first visible process that has one of the sockets open.
     pub(crate) fn holder(&self) -> Option<(i32, String)> {
-        let processes = fs::read_dir("/proc").ok()?.flatten();
-        let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let pid = pids.find(|pid| self.are_held_by(*pid) == Some(true))?;
-        Some((
-            pid,
-            String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/comm")).ok()?)
-                .trim_end()
-                .to_owned(),
-        ))
+        let pid = procfs::pids().ok()?.find(|pid| self.are_held_by(*pid) == Some(true))?;
+        Some((pid, procfs::of(pid).name()?))
     }
-}
-
-fn open_files(pid: i32) -> Option<impl Iterator<Item = PathBuf>> {
-    Some(
-        fs::read_dir(format!("/proc/{pid}/fd"))
-            .ok()?
-            .flatten()
-            .filter_map(|fd| fs::read_link(fd.path()).ok()),
-    )
 }
 
 /// Returns whether an IP address belongs to this host. Connecting a UDP socket sends nothing, but

@@ -34,7 +34,7 @@ use woodward_keeper::{Host, TRY_AGAIN};
 use super::keeper_file::{self, NAME, VARIABLE};
 use crate::os::channels::notify;
 use crate::os::own_process::run_state;
-use crate::os::{clock, stage, sweep};
+use crate::os::{clock, procfs, stage, sweep};
 use crate::util::sync::Locked;
 
 /// The environment variable that loads the library into the program when it is executed again.
@@ -352,7 +352,7 @@ extern "C" fn constructor() {
     if read.is_err() || !(is_keeper || name == stage::NAME.as_bytes()) {
         return;
     }
-    let line = std::fs::read("/proc/self/cmdline").unwrap_or_default();
+    let line = procfs::OWN.read("cmdline").unwrap_or_default();
     let line = line.strip_suffix(b"\0").unwrap_or(&line);
     let args: Vec<OsString> =
         line.split(|byte| *byte == 0).map(|word| OsStr::from_bytes(word).to_owned()).collect();
@@ -429,9 +429,7 @@ fn run_keeper(args: &[OsString]) -> ! {
 
 /// Closes the descriptors that were inherited from the host program, except stdio and the channel.
 fn close_inherited(channel: RawFd) {
-    let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let numbers: Vec<RawFd> =
-        open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let numbers: Vec<RawFd> = procfs::OWN.descriptors().into_iter().flatten().collect();
     for fd in numbers.into_iter().filter(|fd| *fd > 2 && *fd != channel) {
         // SAFETY: no code that could use the descriptor has run in this process.
         unsafe { libc::close(fd) };

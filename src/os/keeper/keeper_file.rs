@@ -9,6 +9,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::os::procfs;
+
 /// The file name of the executable, and the `argv[0]` by which the library's constructor recognizes
 /// a keeper.
 pub(in crate::os) const NAME: &str = "woodward-keeper";
@@ -114,7 +116,7 @@ fn check_version(file: &Path) -> Result<(), String> {
 /// Returns the file that is mapped at an address. Unlike the loader's name for it, the path is
 /// absolute and does not depend on the working directory at the time of `dlopen`.
 pub(in crate::os) fn mapped_at(address: usize) -> Option<PathBuf> {
-    let maps = std::fs::read("/proc/self/maps").ok()?;
+    let maps = procfs::OWN.read("maps").ok()?;
     maps.split(|byte| *byte == b'\n').find_map(|line| {
         let range = str::from_utf8(line.split(|byte| *byte == b' ').next()?).ok()?;
         let (start, end) = range.split_once('-')?;

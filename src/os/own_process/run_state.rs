@@ -15,6 +15,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 use super::watches::Watches;
 use crate::os::cgroups::cgroup;
+use crate::os::procfs;
 
 /// The delay between the first deletion and the repair. Without it, a recursive delete would find
 /// the directory filled again.
@@ -112,7 +113,7 @@ fn watch_removals(directory: &Path) -> io::Result<Watches> {
 
 /// Returns a descriptor that has priority data after each change of the mount table.
 pub(crate) fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
-    let table = OwnedFd::from(fs::File::open("/proc/self/mountinfo")?);
+    let table = OwnedFd::from(procfs::OWN.open("mountinfo")?);
     // SAFETY: an owned descriptor stays the same and open as long as its owner.
     Ok(unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::os::procfs::{self, Process};
 use crate::util::input::hang::is_on_device;
 use crate::util::{block_devices, mounts};
 
@@ -17,50 +18,47 @@ pub(crate) fn users_below(point: &Path) -> Vec<String> {
     let (top, point) = (point.to_owned(), point.to_owned());
     let is_below =
         move |link: PathBuf| fs::read_link(link).is_ok_and(|file| file.starts_with(&top));
-    let users = search(move |pid| links_of(pid).any(&is_below));
+    let users = search(move |process| links_of(process).any(&is_below));
     if !users.is_empty() {
         return users;
     }
 
     // Reading the mappings of all processes takes much longer.
-    search(move |pid| mapped_files(pid).iter().any(|file| file.starts_with(&point)))
+    search(move |process| mapped_files(process).iter().any(|file| file.starts_with(&point)))
 }
 
 /// Returns each process that uses a device without a mount point here. It has a file there from
 /// before `umount -l`, or it is in another mount namespace that has the device.
 pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
     let Ok(number) = device.metadata().map(|it| it.rdev()) else { return Vec::new() };
-    let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let is_device = move |source: &Path| {
         block_devices::resolve(source)
             .is_some_and(|it| it.metadata().is_ok_and(|it| it.rdev() == number))
     };
 
-    let users = search(move |pid| links_of(pid).any(|link| is_on_device(&link, number)));
+    let users = search(move |process| links_of(process).any(|link| is_on_device(&link, number)));
     if !users.is_empty() {
         return users;
     }
 
     // Reading the mount tables of all processes takes much longer.
-    search(move |pid| {
+    search(move |process| {
         let has_mount = || {
-            let table =
-                mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default());
+            let table = mounts::parse(&process.read("mountinfo").unwrap_or_default());
             table.iter().any(|mount| is_device(&mount.source))
         };
-        namespace(&pid.to_string()) != namespace("self") && has_mount()
+        process.link("ns/mnt") != procfs::OWN.link("ns/mnt") && has_mount()
     })
 }
 
-fn search(is_user: impl Fn(u32) -> bool + Send + 'static) -> Vec<String> {
+fn search(is_user: impl Fn(Process) -> bool + Send + 'static) -> Vec<String> {
     let (sender, found) = mpsc::channel();
     let (done, finished) = mpsc::channel::<()>();
     let scan = move || {
-        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        for pid in pids.filter(|pid| *pid != std::process::id() && is_user(*pid)) {
-            let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-            let name = String::from_utf8_lossy(name.trim_ascii_end());
+        let own = std::process::id().cast_signed();
+        let pids = procfs::pids().into_iter().flatten();
+        for pid in pids.filter(|&pid| pid != own && is_user(procfs::of(pid))) {
+            let name = procfs::of(pid).name().unwrap_or_default();
             // The receiver is gone after the timeout.
             let _ = sender.send(format!("{name} (pid {pid})"));
         }
@@ -76,14 +74,14 @@ fn search(is_user: impl Fn(u32) -> bool + Send + 'static) -> Vec<String> {
 
 /// Returns the links to the working directory, the root directory, the program and the open files
 /// of a process.
-fn links_of(pid: u32) -> impl Iterator<Item = PathBuf> {
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let others = ["cwd", "root", "exe"].map(|name| PathBuf::from(format!("/proc/{pid}/{name}")));
-    others.into_iter().chain(descriptors.map(|entry| entry.path()))
+fn links_of(process: Process) -> impl Iterator<Item = PathBuf> {
+    let descriptors = process.descriptors().into_iter().flatten();
+    let others = ["cwd", "root", "exe"].map(|name| process.path(name));
+    others.into_iter().chain(descriptors.map(move |fd| process.path(&format!("fd/{fd}"))))
 }
 
-fn mapped_files(pid: u32) -> Vec<PathBuf> {
-    let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+fn mapped_files(process: Process) -> Vec<PathBuf> {
+    let maps = procfs::text(process.path("maps")).unwrap_or_default();
     let file = |line: &str| Some(PathBuf::from(&line[line.find('/')?..]));
-    String::from_utf8_lossy(&maps).lines().filter_map(file).collect()
+    maps.lines().filter_map(file).collect()
 }

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::os::cgroups::cgroup::directory_of;
+use crate::os::procfs;
 
 /// The process name of a wrapper.
 const WRAPPER_NAME: &str = "woodward-ctr";
@@ -33,14 +34,12 @@ pub(crate) struct ContainerProcess {
 
 /// Returns the container of the service whose main process is `main`.
 pub(crate) fn wrapped_by(main: i32) -> Wrapped {
-    if !fs::read(format!("/proc/{main}/comm"))
-        .is_ok_and(|name| name.trim_ascii() == WRAPPER_NAME.as_bytes())
-    {
+    let wrapper = procfs::of(main);
+    if !wrapper.has_name(WRAPPER_NAME) {
         return Wrapped::Nothing;
     }
-    let Ok(descriptors) = fs::read_dir(format!("/proc/{main}/fd")) else { return Wrapped::Nothing };
-    let mut pids = descriptors.flatten().filter_map(|descriptor| {
-        let file = fs::read_link(descriptor.path()).ok()?;
+    let Some(files) = wrapper.open_files() else { return Wrapped::Nothing };
+    let mut pids = files.filter_map(|(_, file)| {
         let (pid, name) = file.to_str()?.strip_prefix("/proc/")?.split_once('/')?;
         Some((pid.parse::<i32>().ok()?, name.to_owned()))
     });
@@ -67,8 +66,7 @@ pub(crate) fn name_wrapper() {
 /// it is not on this host.
 #[cfg(feature = "full")]
 pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
-    let found =
-        first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
+    let found = first.and_then(|pid| Some((pid, procfs::of(pid).open("cgroup").ok()?)));
     // Unlike `prctl`, this file names the process whichever thread writes it. If that fails, the
     // service only lacks its figures.
     let _ = fs::write(
@@ -85,25 +83,25 @@ pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
 /// runs in another PID namespace.
 #[cfg(feature = "full")]
 pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
-    let is_member = |pid: &i32| {
-        // The file of the thread is read, because an open `/proc/PID/cgroup` would look like an
-        // announcement.
-        fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup"))
-            .is_ok_and(|groups| groups.contains(id))
-    };
+    let is_member = |pid: &i32| cgroups_of_main_thread(*pid).as_str().contains(id);
     if !has_container_id(id) {
         return None;
     }
-    let all = fs::read_dir("/proc").ok()?.flatten();
+    let all = procfs::pids().ok()?;
     if is_member(&pid) {
         return Some(pid);
     }
 
     // PIDs wrap around, so the lowest one may belong to a child that is about to exit.
-    let members =
-        all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()).filter(is_member);
-    let by_age = members.map(|pid| (crate::os::clock::started(pid), pid));
+    let by_age = all.filter(is_member).map(|pid| (crate::os::clock::started(pid), pid));
     by_age.filter(|(started, _)| *started != 0).min().map(|(_, pid)| pid)
+}
+
+/// Reads the file of the thread, because an open `/proc/PID/cgroup` would look like an
+/// announcement.
+#[cfg(feature = "full")]
+fn cgroups_of_main_thread(pid: i32) -> procfs::Cgroups {
+    procfs::Cgroups::read(procfs::of(pid).path(&format!("task/{pid}/cgroup")))
 }
 
 fn has_container_id(name: &str) -> bool {
@@ -112,8 +110,8 @@ fn has_container_id(name: &str) -> bool {
 
 /// Returns the cgroup of a process for a controller, and whether that controller is on cgroup v1.
 fn cgroup_of(pid: i32, controller: &str) -> Option<(PathBuf, bool)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let groups = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let cgroups = procfs::of(pid).cgroups();
+    let groups = || cgroups.entries();
     let v1 =
         groups().find(|(controllers, _)| controllers.split(',').any(|name| name == controller));
     let (_, group) = v1.or_else(|| groups().find(|(controllers, _)| controllers.is_empty()))?;
@@ -177,8 +175,7 @@ impl ContainerProcess {
     /// Returns whether a socket in the container's network namespace listens on a TCP port, other
     /// than on a loopback address.
     pub(crate) fn is_listening(&self, port: u16) -> bool {
-        let listeners =
-            crate::os::channels::address_holders::tcp_listeners(&format!("/proc/{}/net", self.pid));
+        let listeners = crate::os::channels::address_holders::tcp_listeners(procfs::of(self.pid));
         listeners.iter().any(|(address, _)| address.port() == port && !address.ip().is_loopback())
     }
 }
@@ -186,12 +183,8 @@ impl ContainerProcess {
 /// Moves a process into the cgroups of this process's parent, so that it outlives this service.
 #[cfg(feature = "full")]
 pub(crate) fn move_to_parent_cgroups(pid: i32) {
-    let parent = nix::unistd::getppid();
-    let groups =
-        fs::read_to_string(format!("/proc/{parent}/task/{parent}/cgroup")).unwrap_or_default();
-    for (controllers, group) in
-        groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
-    {
+    let groups = cgroups_of_main_thread(nix::unistd::getppid().as_raw());
+    for (controllers, group) in groups.entries() {
         let directory = match controllers {
             "" => directory_of(group),
             _ => Some(

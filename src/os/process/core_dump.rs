@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::os::procfs;
 use crate::safe_path;
 use crate::util::input::{READ_TIMEOUT, hang};
 
@@ -41,8 +42,8 @@ pub(crate) fn dumps_core(signal: i32) -> bool {
 /// Searches for the core of a process that ran in `directory`, or of its child. Returns `None` if
 /// cores go to files and there is none.
 pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
-    let setting = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
-    let pattern = setting("core_pattern")?.trim_end_matches('\n').to_owned();
+    let setting = |name: &str| procfs::text(format!("sys/kernel/{name}"));
+    let pattern = setting("core_pattern")?;
     let dumped = |file: PathBuf, more: &str| {
         Some(Found { text: format!("core dumped to {}{more}", file.display()), file: Some(file) })
     };
@@ -86,8 +87,8 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
 /// Matches the PID only between the boot ID and the time, where it cannot be mistaken for the user
 /// ID.
 fn systemd_pattern(directory: &Path, pid: i32) -> PathBuf {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    directory.join(format!("core.{ANY}.{}.{pid}.{ANY}", boot.trim().replace('-', "")))
+    let boot = crate::os::clock::boot().unwrap_or_default();
+    directory.join(format!("core.{ANY}.{}.{pid}.{ANY}", boot.replace('-', "")))
 }
 
 /// Replaces the specifiers of a core pattern. Those whose value is not known match any text.

@@ -1,4 +1,4 @@
-//! Finds the processes of a generation without cgroups, and reads process information from `/proc`.
+//! Finds the processes of a generation without cgroups.
 //!
 //! Every service starts in its own session and process group. A process that leaves both and loses
 //! its parent is reparented to the keeper, which is a subreaper. It is then identified by its
@@ -9,14 +9,13 @@
 //! loses its parent is not found. If the keeper is a thread, it inherits no orphans, so losing the
 //! parent is enough.
 
-use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
-use std::str::FromStr;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::os::procfs::{self, Stat};
 use crate::util::sort::StableSort;
 
 /// The environment variable that marks the processes of a generation. Its value is
@@ -42,7 +41,7 @@ impl ProcessTree {
     /// Fails if the processes cannot be listed, for example without a free descriptor.
     pub fn remaining(&self) -> io::Result<Vec<i32>> {
         let own = std::process::id() as i32;
-        let mut orphans = try_children(self.keeper)?;
+        let mut orphans = procfs::of(self.keeper).try_children()?;
         orphans.retain(|&pid| pid != own && pid != self.leader && !is_zombie(pid));
         let mut left: Vec<i32> = orphans
             .iter()
@@ -63,7 +62,7 @@ impl ProcessTree {
 
         let mut at = 0;
         while let Some(&pid) = left.get(at) {
-            let below = children(pid);
+            let below = procfs::of(pid).children();
             left.extend(below.into_iter().filter(|&pid| !is_zombie(pid)));
             at += 1;
         }
@@ -113,9 +112,7 @@ impl ProcessTree {
 
 /// Returns all processes with this environment marker.
 pub(in crate::os) fn marked(mark: &str) -> Vec<i32> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|&pid| is_marked(pid, mark)).collect()
+    procfs::pids().into_iter().flatten().filter(|&pid| is_marked(pid, mark)).collect()
 }
 
 /// Returns all processes of a tree. `leaders` are its known main processes.
@@ -128,7 +125,7 @@ pub(in crate::os) async fn kill_tree(tree: &str, leaders: &[i32]) {
     loop {
         let left = tree_processes(tree, leaders);
         // Without a free descriptor the list is empty too, which proves nothing.
-        if left.is_empty() && fs::read_dir("/proc").is_ok() {
+        if left.is_empty() && procfs::pids().is_ok() {
             return;
         }
         for pid in left {
@@ -150,8 +147,7 @@ pub(in crate::os) fn describe(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
     pids.stable_sort();
     let first = *pids.first()?;
-    let name = fs::read(format!("/proc/{first}/comm")).ok()?;
-    let name = String::from_utf8_lossy(&name);
+    let name = procfs::of(first).name()?;
     let more = match pids.len() - 1 {
         0 => String::new(),
         more => format!(", and {more} more"),
@@ -178,8 +174,8 @@ pub(in crate::os) fn process_group_is_alive(group: i32) -> bool {
     {
         return false;
     }
-    let Ok(processes) = fs::read_dir("/proc") else { return true };
-    processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).any(|pid| {
+    let Ok(mut pids) = procfs::pids() else { return true };
+    pids.any(|pid| {
         let stat = Stat::of(pid);
         !stat.has_ended() && stat.field(5) == Some(group)
     })
@@ -222,15 +218,13 @@ pub(crate) fn is_dying(pid: i32) -> bool {
     const PF_SIGNALED: u64 = 0x400;
     const SIGKILL_BIT: u64 = 1 << (libc::SIGKILL - 1);
 
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let threads: Vec<i32> =
-        threads.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let threads = procfs::of(pid).threads();
     let is_doomed = |stat: Stat| {
         let has_bits =
             |field, bits| stat.field::<u64>(field).is_some_and(|value| value & bits != 0);
         stat.state().is_none() || has_bits(9, PF_EXITING | PF_SIGNALED) || has_bits(31, SIGKILL_BIT)
     };
-    let read = |thread: &i32| Stat::from_file(&format!("/proc/{pid}/task/{thread}/stat"));
+    let read = |thread: &i32| Stat::of_thread(pid, *thread);
 
     !threads.is_empty() && threads.iter().all(|thread| read(thread).is_ok_and(is_doomed))
 }
@@ -259,107 +253,7 @@ pub fn is_suspended(pid: i32) -> bool {
     Stat::of(pid).state() == Some('T')
 }
 
-/// Returns the children of a process's main thread.
-pub(in crate::os) fn children(pid: i32) -> Vec<i32> {
-    try_children(pid).unwrap_or_default()
-}
-
-fn try_children(pid: i32) -> io::Result<Vec<i32>> {
-    let children = read_proc_file(&format!("/proc/{pid}/task/{pid}/children"))?;
-    Ok(children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
-}
-
 /// Returns whether a process is a zombie or does not exist.
 pub(in crate::os) fn is_zombie(pid: i32) -> bool {
     Stat::read(pid).is_ok_and(|stat| stat.has_ended())
-}
-
-/// The fields of `/proc/PID/stat` after the name. There are none if the process does not exist.
-#[derive(Default)]
-pub(crate) struct Stat(String);
-
-impl Stat {
-    /// Reads the fields. A process that cannot be read is treated as if it did not exist.
-    pub(crate) fn of(pid: i32) -> Stat {
-        Stat::read(pid).unwrap_or_default()
-    }
-
-    fn read(pid: i32) -> io::Result<Stat> {
-        Stat::from_file(&format!("/proc/{pid}/stat"))
-    }
-
-    fn from_file(file: &str) -> io::Result<Stat> {
-        let text = read_proc_file(file)?;
-        Ok(Stat(text.rsplit_once(") ").map_or("", |(_, rest)| rest).to_owned()))
-    }
-
-    /// Returns a field by its number in proc_pid_stat(5), where the first one after the name is 3.
-    pub(in crate::os) fn field<T: FromStr>(&self, number: usize) -> Option<T> {
-        self.0.split_ascii_whitespace().nth(number - 3)?.parse().ok()
-    }
-
-    fn state(&self) -> Option<char> {
-        self.field(3)
-    }
-
-    pub(crate) fn parent(&self) -> Option<i32> {
-        self.field(4)
-    }
-
-    pub(crate) fn has_terminal(&self) -> bool {
-        self.field::<i32>(7).is_some_and(|device| device != 0)
-    }
-
-    pub(in crate::os) fn threads(&self) -> Option<u64> {
-        self.field(20)
-    }
-
-    /// Returns whether the process has exited. If `main` has called pthread_exit(3), the process
-    /// shows as a zombie while its other threads keep running.
-    pub(crate) fn has_ended(&self) -> bool {
-        matches!(self.state(), None | Some('Z' | 'X'))
-            && self.threads().is_none_or(|threads| threads <= 1)
-    }
-}
-
-/// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist.
-/// Invalid UTF-8 is replaced, because a process name can be Latin-1 or cut off in the middle of a
-/// character.
-pub(in crate::os) fn read_proc_file(file: &str) -> io::Result<String> {
-    // These files report no size, so `fs::read` would need six reads. That matters because every
-    // TCP health check comes here.
-    let mut bytes = Vec::with_capacity(1024);
-    let read = fs::File::open(file).and_then(|file| file.take(u64::MAX).read_to_end(&mut bytes));
-    match read.map(|_| bytes) {
-        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => Ok(String::new()),
-        text => text.map(|text| String::from_utf8_lossy(&text).into_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_process_with_a_non_utf8_name_can_be_read() {
-        // A thread has its own entry in `/proc`, with its own name.
-        // SAFETY: the name is a valid C string.
-        let thread = unsafe {
-            libc::prctl(libc::PR_SET_NAME, c"Gr\xf6\xdfe".as_ptr());
-            libc::syscall(libc::SYS_gettid) as i32
-        };
-        assert!(matches!(Stat::of(thread).state(), Some('R' | 'S')));
-        assert!(crate::os::clock::started(thread) > 0);
-    }
-
-    #[test]
-    fn a_process_is_alive_if_only_its_main_thread_exited() {
-        let of = |state: &str, threads: u8| {
-            Stat(format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0"))
-        };
-        let ended =
-            [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| of(state, threads).has_ended());
-        assert_eq!(ended, [false, false, true]);
-        assert!(Stat::default().has_ended(), "it does not exist");
-    }
 }

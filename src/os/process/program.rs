@@ -12,7 +12,7 @@ use nix::unistd::{Gid, Uid};
 use woodward_keeper::image::{self, Ids, Image, Step};
 use woodward_keeper::wire::KILLED_ON_ENTRY;
 
-use crate::os::{Program, SpawnError};
+use crate::os::{Program, SpawnError, procfs};
 use crate::plan::accounts::{self, User};
 use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
 use crate::plan::{Bound, Identity, Resource, Stdin};
@@ -171,10 +171,7 @@ pub(in crate::os) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, Spa
 fn can_set_groups() -> bool {
     const CAP_SETGID: u64 = 1 << 6;
 
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let effective = procfs::OWN.status().mask("CapEff");
     effective.map_or(Uid::effective().is_root(), |set| set & CAP_SETGID != 0)
 }
 
@@ -301,7 +298,7 @@ fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u6
         return (resource, soft, hard);
     }
     let files = match what {
-        Resource::Nofile => fs::read_to_string("/proc/sys/fs/nr_open").ok(),
+        Resource::Nofile => procfs::text("sys/fs/nr_open"),
         _ => None,
     };
     let files = files

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::process_tree::Stat;
+use crate::os::Stat;
 use crate::os::clock;
 use crate::util::atomic_file;
 use crate::util::sort::StableSort;

@@ -1,6 +1,6 @@
 //! Forwards a service's output from a pipe to its destination, while the sidecar looks at it.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use nix::sys::socket::{ControlMessage, MsgFlags, UnixCredentials, sendmsg};
 use nix::unistd::write;
 
 use super::{BUFFER_SIZE, borrowed};
+use crate::os::procfs;
 
 /// Forwards a service's output from a pipe to its original destination, until all writers have
 /// closed the pipe.
@@ -100,8 +101,7 @@ impl Passing {
 fn raise_priority() {
     // Skip this under seccomp, because the unit's filter may kill the caller
     // (`SystemCallFilter=~@resources`).
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if !status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "0"])) {
+    if procfs::OWN.status().field("Seccomp") != Some("0") {
         return;
     }
     // SAFETY: a zeroed `sched_param` is valid, and the pointer refers to a local value.
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_forwarder_gets_a_real_time_priority_except_under_seccomp() {
-        let status = fs::read_to_string("/proc/self/status").expect("a status");
+        let status = std::fs::read_to_string("/proc/self/status").expect("a status");
         let expected = if status.contains("\nSeccomp:\t0\n") {
             libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK
         } else {

@@ -21,7 +21,7 @@
 use std::os::fd::RawFd;
 
 use super::{StageError, check};
-use crate::os::process::process_tree::read_proc_file;
+use crate::os::procfs;
 
 /// The process name of the two wrappers. They are skipped when a signal is sent to all processes of
 /// a generation.
@@ -235,8 +235,7 @@ fn update_listen_pid() {
 
 /// Returns whether a process is one of the two wrappers of an isolated service.
 pub(in crate::os) fn is_warden(pid: i32) -> bool {
-    std::fs::read(format!("/proc/{pid}/comm"))
-        .is_ok_and(|name| name.strip_suffix(b"\n") == Some(WRAPPER_NAME.to_bytes()))
+    procfs::of(pid).has_name(&WRAPPER_NAME.to_string_lossy())
 }
 
 /// Returns whether the service with this main process handles a signal, either with a handler or by
@@ -245,23 +244,17 @@ pub(in crate::os) fn is_warden(pid: i32) -> bool {
 /// A signal that is ignored or has its default action is not handled. A single thread that waits in
 /// sigwait(3) is not detected, because the kernel unblocks the signal during that wait.
 pub fn handles(pid: i32, signal: i32) -> bool {
-    let child = |pid: i32| {
-        let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
-        children.split_ascii_whitespace().next()?.parse::<i32>().ok()
-    };
+    let child = |pid: i32| procfs::of(pid).children().first().copied();
     // The wrappers of an isolated service block and forward all signals, so inspect the service
     // itself.
     let service = if is_warden(pid) { child(pid).and_then(child) } else { Some(pid) };
-    let status = service.and_then(|pid| read_proc_file(&format!("/proc/{pid}/status")).ok());
-    let mask = |name: &str| {
-        let line = status.as_deref()?.lines().find_map(|line| line.strip_prefix(name))?;
-        u64::from_str_radix(line.trim(), 16).ok()
-    };
+    let Some(service) = service else { return false };
+    let status = procfs::of(service).status();
     let has = |mask: u64, signal: i32| mask >> (signal - 1) & 1 == 1;
     // Ignore a mask that blocks everything. It is set only briefly, while the service starts
     // another process.
-    let waited_for = mask("SigBlk:").filter(|&mask| !has(mask, libc::SIGSEGV));
-    [mask("SigCgt:"), waited_for].into_iter().flatten().any(|mask| has(mask, signal))
+    let waited_for = status.mask("SigBlk").filter(|&mask| !has(mask, libc::SIGSEGV));
+    [status.mask("SigCgt"), waited_for].into_iter().flatten().any(|mask| has(mask, signal))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, stderr};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +13,7 @@ use nix::sys::stat::fstat;
 use nix::unistd::{dup2_stderr, dup2_stdout, ftruncate};
 
 use super::console::{LOG, is_one_stream};
+use crate::os::procfs;
 use crate::plan::ChildPath;
 use crate::record::Places;
 
@@ -46,10 +46,8 @@ pub(super) fn log_in_own_directory(places: &Places) -> Option<PathBuf> {
 /// Returns the log file of a detached woodward, if standard error points to it. The file may have
 /// been deleted, because a new daemon inherits it from the keeper.
 pub(in crate::record) fn detached_log() -> Option<PathBuf> {
-    let target = fs::read_link("/proc/self/fd/2").ok()?;
-    let name = target.as_os_str().as_bytes();
-    let path =
-        Path::new(std::ffi::OsStr::from_bytes(name.strip_suffix(b" (deleted)").unwrap_or(name)));
+    let target = procfs::OWN.link("fd/2")?;
+    let path = procfs::without_deleted_suffix(&target);
 
     path.ends_with(LOG).then(|| path.to_owned())
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::properties::{ActiveState, UnitProperties};
-use crate::os::{ExitStatus, Os};
+use crate::os::{ExitStatus, Os, procfs};
 use crate::runtime::command;
 use crate::util::report::print_stderr;
 
@@ -37,7 +37,7 @@ impl Unit {
     /// Returns the innermost service unit that contains a process, according to its cgroup. The
     /// process need not be the unit's main process.
     pub fn containing(pid: i32) -> Option<Unit> {
-        Unit::from_cgroups(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+        Unit::from_cgroups(procfs::of(pid).cgroups().as_str())
     }
 
     fn from_cgroups(groups: &str) -> Option<Unit> {

@@ -31,7 +31,7 @@ impl Container {
             return Ok(None);
         };
         let (monitor, label) = output.trim().split_once(' ').unwrap_or((output.trim(), ""));
-        Ok(Some(!is_monitor(monitor) || names.iter().any(|name| name == label)))
+        Ok(Some(!monitor.parse().is_ok_and(is_monitor) || names.iter().any(|name| name == label)))
     }
 
     /// Removes what is left of the container, including the runtime's record of it. This implements

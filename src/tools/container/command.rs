@@ -1,12 +1,10 @@
 //! Builds the command that starts a container with the service's limits, labels and sockets.
 
-use std::fs;
-
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use super::volumes::RunArguments;
 use super::{Container, OWNER_LABEL, START_ID, START_LABEL, bundle, networks, owner_id};
-use crate::os::sidecar;
+use crate::os::{procfs, sidecar};
 use crate::plan::container::{Engine, LIMIT, MAX_PIDS, SPEAKS, own_words};
 use crate::plan::resources::{Controller, Home};
 
@@ -145,9 +143,7 @@ fn ulimit_options(engine: Engine) -> Vec<String> {
     let written =
         |limit: u64| if limit == RLIM_INFINITY { "-1".to_owned() } else { limit.to_string() };
     // podman lowers its own `nproc` limit to `pid_max`, and a container cannot exceed that.
-    let pid_max = fs::read_to_string("/proc/sys/kernel/pid_max")
-        .ok()
-        .and_then(|text| text.trim().parse().ok());
+    let pid_max = procfs::text("sys/kernel/pid_max").and_then(|text| text.parse().ok());
     let options = resources.into_iter().filter_map(|(name, resource)| {
         let (soft, hard) = getrlimit(resource).ok()?;
         let most = if name == "nproc" { pid_max.unwrap_or(RLIM_INFINITY) } else { RLIM_INFINITY };

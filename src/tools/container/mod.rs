@@ -50,6 +50,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::sys::signal::Signal;
 
 use crate::os::process::container::{Wrapped, wrapped_by};
+use crate::os::procfs;
 use crate::os::sidecar::{self, Side};
 use crate::plan::container::{EXIT_NOT_STARTED, Engine, name_of, own_words};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
@@ -312,8 +313,8 @@ async fn with_retries<T, F: Future<Output = Result<T, String>>>(
     attempt().await
 }
 
-fn is_monitor(pid: &str) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "conmon")
+fn is_monitor(pid: i32) -> bool {
+    procfs::of(pid).has_name("conmon")
 }
 
 /// Returns an ID for the service that owns the container, which is the same at every start. It is

@@ -1,11 +1,9 @@
 //! Connects a container to several networks, and keeps the name server that they share alive.
 
-use std::fs;
-
 use super::EXIT_NOT_STARTED;
 use super::volumes::RunArguments;
 use crate::os::process::container;
-use crate::os::sidecar;
+use crate::os::procfs;
 
 /// The fields of docker's `--network name=...,alias=...` that `docker network connect` has as
 /// options.
@@ -52,10 +50,8 @@ pub(super) fn connect_then_start(name: &str, arguments: &[String]) -> Option<Vec
 /// Moves podman's name server out of the service. Without systemd, it is started by the first
 /// container of any network, and the other containers would lose it when that service stops.
 pub(super) fn release_name_server() {
-    for pid in sidecar::children(std::process::id().cast_signed()) {
-        if fs::read_to_string(format!("/proc/{pid}/comm"))
-            .is_ok_and(|name| name.trim() == "aardvark-dns")
-        {
+    for pid in procfs::OWN.children() {
+        if procfs::of(pid).has_name("aardvark-dns") {
             container::move_to_parent_cgroups(pid);
         }
     }

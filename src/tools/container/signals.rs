@@ -10,6 +10,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use tokio::sync::mpsc;
 
 use super::Container;
+use crate::os::procfs;
 use crate::os::sidecar::{self, Process};
 use crate::tools::systemd::attend::exit_by_signal;
 use crate::util::report::print_stderr;
@@ -127,18 +128,16 @@ impl Container {
 /// Returns whether the process's cgroup is frozen. Returns `false` if cgroups are not mounted at
 /// their usual paths.
 fn is_frozen(pid: i32) -> bool {
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let groups = procfs::of(pid).cgroups();
     let has_line = |place: &str, group: &str, file: &str, word: &str| {
         let text = fs::read_to_string(format!("/sys/fs/cgroup{place}{group}/{file}"));
         text.is_ok_and(|text| text.lines().any(|line| line == word))
     };
-    groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')).any(
-        |(controllers, group)| match controllers {
-            "freezer" => has_line("/freezer", group, "freezer.state", "FROZEN"),
-            "" => ["", "/unified"]
-                .iter()
-                .any(|place| has_line(place, group, "cgroup.events", "frozen 1")),
-            _ => false,
-        },
-    )
+    groups.entries().any(|(controllers, group)| match controllers {
+        "freezer" => has_line("/freezer", group, "freezer.state", "FROZEN"),
+        "" => {
+            ["", "/unified"].iter().any(|place| has_line(place, group, "cgroup.events", "frozen 1"))
+        }
+        _ => false,
+    })
 }

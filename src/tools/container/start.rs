@@ -13,6 +13,7 @@ use super::{
     Container, EXIT_NOT_STARTED, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
     decode_exit_code, is_monitor, label, networks, owner_id,
 };
+use crate::os::procfs;
 use crate::os::sidecar::{self, Running};
 use crate::plan::container::{Engine, own_words};
 use crate::tools::systemd::attend::UnitExit;
@@ -233,12 +234,12 @@ impl Container {
         // exits too.
         let own = std::process::id().cast_signed();
         let handed_over = async {
-            while !sidecar::children(own).contains(&first) {
+            while !procfs::of(own).children().contains(&first) {
                 tokio::time::sleep(REPARENT_POLL_INTERVAL).await;
             }
         };
         let _ = tokio::time::timeout(RUNTIME_TIMEOUT, handed_over).await;
-        for other in sidecar::children(own).into_iter().filter(|&child| child != first) {
+        for other in procfs::of(own).children().into_iter().filter(|&child| child != first) {
             let _ = waitpid(Pid::from_raw(other), Some(WaitPidFlag::WNOHANG));
         }
         first
@@ -249,7 +250,7 @@ impl Container {
         match self.engine {
             Engine::Podman => {
                 let monitor = self.monitor_pid().unwrap_or(process);
-                sidecar::children(monitor).first().copied().unwrap_or(0)
+                procfs::of(monitor).children().first().copied().unwrap_or(0)
             }
             _ => process,
         }
@@ -258,8 +259,8 @@ impl Container {
     /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs
     /// and before podman exits.
     fn monitor_pid(&self) -> Option<i32> {
-        let mut children = sidecar::children(std::process::id().cast_signed()).into_iter();
-        children.find(|pid| self.engine == Engine::Podman && is_monitor(&pid.to_string()))
+        let mut children = procfs::OWN.children().into_iter();
+        children.find(|pid| self.engine == Engine::Podman && is_monitor(*pid))
     }
 }
 

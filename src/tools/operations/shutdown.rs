@@ -325,7 +325,7 @@ impl Processes {
         let mut pending = vec![pid];
         while let Some(pid) = pending.pop() {
             if self.0.insert(pid, (path.to_owned(), clock::started(pid))).is_none() {
-                pending.extend(os::children_of(pid));
+                pending.extend(os::procfs::of(pid).children());
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::control::client::Client;
 use crate::control::places::Host;
 use crate::control::target;
 use crate::daemon::existing::{is_in_unit, keeper_of, own_unit, unit_of_process};
-use crate::os::clock;
+use crate::os::{clock, procfs};
 use crate::plan::ChildPath;
 use crate::runtime::systemd::claim;
 use crate::units::Scope;
@@ -231,10 +231,7 @@ impl Runner {
 /// be queried.
 fn wait_for_starting_run(scope: Scope, tree: &str) -> Result<(), Failure> {
     let end = clock::now() + STARTUP_TIMEOUT;
-    let is_run = |pid: &i32| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        line.split(|byte| *byte == 0).nth(1) == Some(b"run")
-    };
+    let is_run = |pid: &i32| procfs::of(*pid).arguments().get(1).is_some_and(|it| it == "run");
 
     loop {
         let announced =

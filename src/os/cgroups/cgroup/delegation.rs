@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use super::{AFTER_KILL, GENERATION_MARK, Group, LEAF, directory_of, group_of};
+use super::{AFTER_KILL, GENERATION_MARK, Group, LEAF, directory_of};
+use crate::os::procfs;
 use crate::plan::resources::{Controller, Home};
 use crate::util::mounts;
 
@@ -30,7 +31,7 @@ pub fn lend() -> Option<String> {
 
 /// Returns the path of the cgroup that [`lend`] delegates, or has delegated, for this process.
 pub fn lent() -> Option<String> {
-    let own = group_of("self")?;
+    let own = procfs::OWN.cgroups().unified()?;
     let ours = |(_, last): &(&str, &str)| [LEAF, AFTER_KILL, SYSTEMD_CONTROL].contains(last);
     let above = own.rsplit_once('/').filter(ours).map(|(above, _)| above);
     Some(above.map_or(own.clone(), str::to_owned))

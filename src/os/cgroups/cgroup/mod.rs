@@ -38,7 +38,7 @@ use nix::sys::stat::fstat;
 use tokio::io::{Interest, unix::AsyncFd};
 
 use super::cgroup_cache::CachedCgroup;
-use crate::os::process::process_tree;
+use crate::os::procfs;
 use crate::os::stage::is_warden;
 use crate::plan::resources::without_leaf;
 use crate::util::atomic_file::create_public_directory;
@@ -91,7 +91,7 @@ impl Cgroups {
         if let Some(former) = Cgroups::previous(state) {
             return Some(former);
         }
-        let own = group_of("self")?;
+        let own = procfs::OWN.cgroups().unified()?;
         let own = without_leaf(&own);
         let mount = directory_of(own)?;
         let id = instance_id(state).ok()?;
@@ -124,7 +124,7 @@ impl Cgroups {
     /// the generation for which that cgroup was created, or `None` if the process is not in a
     /// cgroup of this service.
     pub fn restore_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
-        let group = group_of(&pid.to_string())?;
+        let group = procfs::of(pid).cgroups().unified()?;
         group.rmatch_indices("/woodward-").find_map(|(at, _)| {
             let name = group[..at + 1 + group[at + 1..].find('/')?].to_owned();
             let cgroups = Cgroups { root: directory_of(&name)?, name };
@@ -156,7 +156,7 @@ impl Cgroups {
         let parents = Group::new(self.root.clone())
             .all_processes()
             .into_iter()
-            .filter_map(|pid| process_tree::Stat::of(pid).parent());
+            .filter_map(|pid| procfs::Stat::of(pid).parent());
         parents.collect::<BTreeSet<i32>>().into_iter().find(serves)
     }
 
@@ -237,7 +237,7 @@ impl Cgroups {
     /// Returns the path of a process's cgroup relative to the root, such as `acs/naming+17` or a
     /// path below that.
     pub fn path_of_process(&self, pid: i32) -> Option<String> {
-        let group = group_of(&pid.to_string())?;
+        let group = procfs::of(pid).cgroups().unified()?;
         let rest = group.strip_prefix(&self.name)?.strip_prefix('/')?;
         Some(rest.split('/').map(unescape).collect::<Vec<_>>().join("/"))
     }
@@ -270,10 +270,8 @@ impl Cgroups {
 
 /// Returns the state directory of a keeper, which is where its open lock file is.
 fn state_dir_of(keeper: i32) -> Option<PathBuf> {
-    let open = fs::read_dir(format!("/proc/{keeper}/fd")).ok()?.flatten();
-    let lock = open
-        .filter_map(|fd| fs::read_link(fd.path()).ok())
-        .find(|file| file.ends_with("keeper.pid"))?;
+    let (_, lock) =
+        procfs::of(keeper).open_files()?.find(|(_, file)| file.ends_with("keeper.pid"))?;
     lock.parent().map(Path::to_owned)
 }
 
@@ -461,7 +459,7 @@ impl Group {
         let mut processes = vec![main];
         while let Some(pid) = processes.pop() {
             if fs::write(self.directory().join("cgroup.procs"), pid.to_string()).is_ok() {
-                processes.extend(process_tree::children(pid));
+                processes.extend(procfs::of(pid).children());
             }
         }
     }
@@ -651,7 +649,7 @@ fn has_subtree_control(dir: &Path) -> bool {
 
 /// Returns the directory of this process's own cgroup.
 pub(in crate::os) fn own_directory() -> Option<PathBuf> {
-    directory_of(&group_of("self")?)
+    directory_of(&procfs::OWN.cgroups().unified()?)
 }
 
 /// Returns the directory of a cgroup in the v2 hierarchy.
@@ -675,15 +673,6 @@ pub(in crate::os) fn level(directory: &Path) -> Option<u32> {
     });
     // The innermost mount is the visible one.
     levels.max().map(|(_, level)| level as u32)
-}
-
-/// Returns a process's cgroup v2 path from `/proc/PID/cgroup`.
-pub(in crate::os) fn group_of(pid: &str) -> Option<String> {
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    groups
-        .lines()
-        .find_map(|line| line.strip_prefix("0::"))
-        .map(|group| group.trim_end_matches(" (deleted)").to_owned())
 }
 
 /// Escapes an ID so that it cannot collide with the kernel's cgroup files, whose names all contain

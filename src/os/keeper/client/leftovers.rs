@@ -6,9 +6,9 @@ use std::collections::HashSet;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, getpgid, getpid};
 
-use crate::os::Os;
 use crate::os::cgroups::cgroup::Group;
-use crate::os::process::process_tree::{children, is_zombie, session};
+use crate::os::process::process_tree::{is_zombie, session};
+use crate::os::{Os, procfs};
 
 /// The processes that a command has left behind.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ fn ids_of(pid: i32) -> [i32; 3] {
 
 impl ChildrenBefore {
     fn of(reaper: i32) -> ChildrenBefore {
-        ChildrenBefore { reaper, pids: children(reaper).into_iter().collect() }
+        ChildrenBefore { reaper, pids: procfs::of(reaper).children().into_iter().collect() }
     }
 
     /// Lists the children of this process. It gains orphans only if it is a subreaper.
@@ -49,7 +49,8 @@ impl ChildrenBefore {
 
     /// Returns the leftovers of a command that has exited since.
     pub(crate) fn leftovers(self) -> Leftovers {
-        let gained = children(self.reaper).into_iter().filter(|pid| !self.pids.contains(pid));
+        let gained =
+            procfs::of(self.reaper).children().into_iter().filter(|pid| !self.pids.contains(pid));
         let shared = ids_of(self.reaper);
         let ids = gained.flat_map(ids_of).filter(|id| *id != 0 && !shared.contains(id)).collect();
 
@@ -66,7 +67,8 @@ impl Leftovers {
         };
 
         let is_member = |pid: &i32| ids_of(*pid).iter().any(|id| ids.contains(id));
-        let members = || children(reaper).into_iter().filter(is_member).collect::<Vec<i32>>();
+        let members =
+            || procfs::of(reaper).children().into_iter().filter(is_member).collect::<Vec<i32>>();
         let found = members();
         if !found.iter().all(|pid| is_zombie(*pid)) {
             return false;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 
+use crate::os::procfs;
 use crate::runtime::plans::running_plan::WorkerRef;
 use crate::safe_path;
 use crate::tree::syntax::head::literal_tree_id;
@@ -108,7 +109,7 @@ pub(super) fn find_services(
 
     let mut successors: BTreeMap<PathBuf, Option<PathBuf>> = BTreeMap::new();
     for (path, pid) in services {
-        let Ok(here) = PathBuf::from(format!("/proc/{pid}/cwd")).read_link() else { continue };
+        let Some(here) = procfs::of(*pid).link("cwd") else { continue };
         let by = successors.entry(here.clone()).or_insert_with(|| successor_by_copy(&here, file));
         if let Some(by) = by {
             let (here, by) = (here.display(), by.display());

@@ -32,7 +32,6 @@ mod records;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,8 +42,8 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
-use crate::os::clock;
 use crate::os::own_process::run_state;
+use crate::os::{clock, procfs};
 use crate::record::Record;
 use crate::util::atomic_file;
 use crate::util::task::spawn;
@@ -104,7 +103,7 @@ impl LogOwner {
     fn current(keeper: i32) -> LogOwner {
         LogOwner {
             boot: clock::boot().unwrap_or_default(),
-            namespace: fs::metadata("/proc/self/ns/pid").map_or(0, |file| file.ino()),
+            namespace: procfs::OWN.inode("ns/pid").map_or(0, |(_, inode)| inode),
             keeper: (keeper, clock::started(keeper)),
         }
     }
@@ -439,6 +438,8 @@ impl RestoredState {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     fn entry(n: u64) -> LogRecord {

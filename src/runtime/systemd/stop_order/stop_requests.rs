@@ -7,11 +7,10 @@
 //! units holds that job back. All other jobs keep their order.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::time::Duration;
 
 use super::{UNIT_PREFIX, system_service_of};
-use crate::os::Os;
+use crate::os::{Os, procfs};
 use crate::runtime::systemd::queries;
 use crate::util::task::spawn_blocking;
 
@@ -41,26 +40,22 @@ pub(super) async fn follow(os: &Os, own_unit: &str, has_stop_hooks: bool) {
 
 /// Returns the units that root's `systemctl` processes in `own_unit` are stopping.
 fn requested_in(own_unit: &str) -> BTreeSet<String> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let read = |pid: i32, file: &str| {
-        fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
-    };
-
-    entries
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|&pid| read(pid, "comm") == "systemctl\n")
+    let pids = procfs::pids().into_iter().flatten();
+    pids.filter(|&pid| procfs::of(pid).has_name("systemctl"))
         // Any service can give a process that name, but only root may change the order.
-        .filter(|&pid| read(pid, "status").contains("\nUid:\t0\t"))
+        .filter(|&pid| matches!(procfs::of(pid).status().users(), Some([0, ..])))
         .filter(|&pid| system_service_of(pid).as_deref() == Some(own_unit))
-        .flat_map(|pid| stopped_by(&read(pid, "cmdline")))
+        .flat_map(|pid| stopped_by(&procfs::of(pid).arguments()))
         .collect()
 }
 
-/// Returns the units whose stop `systemctl` waits for, given its arguments as in
-/// `/proc/PID/cmdline`.
-fn stopped_by(command_line: &str) -> Vec<String> {
-    let (options, operands): (Vec<&str>, Vec<&str>) =
-        command_line.split_terminator('\0').skip(1).partition(|argument| argument.starts_with('-'));
+/// Returns the units whose stop `systemctl` waits for. The first argument is the program.
+fn stopped_by(arguments: &[String]) -> Vec<String> {
+    let (options, operands): (Vec<&str>, Vec<&str>) = arguments
+        .iter()
+        .skip(1)
+        .map(String::as_str)
+        .partition(|argument| argument.starts_with('-'));
     let units = match operands.as_slice() {
         _ if !options.iter().all(|option| NEUTRAL_OPTIONS.contains(option)) => &[],
         ["stop", units @ ..] => units,
@@ -126,8 +121,10 @@ mod tests {
 
     #[test]
     fn only_a_stop_that_waits_for_the_system_manager_counts() {
-        let units =
-            |arguments: &str| stopped_by(&format!("systemctl {arguments} ").replace(' ', "\0"));
+        let units = |arguments: &str| {
+            let line = format!("systemctl {arguments}");
+            stopped_by(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        };
 
         assert_eq!(units("-q stop -- docker /mnt/data"), ["docker", "/mnt/data"]);
         assert_eq!(units("disable --now docker"), ["docker"]);

@@ -111,12 +111,6 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
         return is_current.is_none();
     }
 
-    // Any other process counts as outdated if it has exited, or has overwritten its environment.
-    let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
-    let running = String::from_utf8_lossy(&running);
-    let running: BTreeMap<&str, &str> =
-        running.split('\0').filter_map(|pair| pair.split_once('=')).collect_map();
-
     let wanted: BTreeMap<String, String> = files
         .iter()
         .filter_map(|file| environment_file::values_of(&safe_path::read(file.as_ref()).ok()?))
@@ -128,15 +122,26 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
         |word: &str| Some(word.strip_prefix(PREFIX).unwrap_or(word).split('=').next()?.to_owned());
     let of_unit: BTreeSet<String> = words.filter_map(|(_, word)| name_of(&word.text)).collect();
 
+    has_other_values(state.get("MainPID").parse().unwrap_or(0), &wanted, &of_unit)
+}
+
+/// Returns whether the variables of a process differ from the `wanted` ones, apart from those that
+/// its unit or systemd sets. So they do if it has exited, or has overwritten its environment.
+fn has_other_values(
+    pid: i32,
+    wanted: &BTreeMap<String, String>,
+    of_unit: &BTreeSet<String>,
+) -> bool {
+    let running = crate::os::environment_of(pid);
     let is_missing = |(name, value): (&String, &String)| {
-        !of_unit.contains(name) && running.get(&**name) != Some(&&**value)
+        !of_unit.contains(name) && running.get(name) != Some(value)
     };
-    let was_removed = |name: &&str| {
+    let was_removed = |name: &str| {
         let is_added =
-            ADDED.contains(name) || ADDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        !is_added && !wanted.contains_key(*name) && !of_unit.contains(*name)
+            ADDED.contains(&name) || ADDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        !is_added && !wanted.contains_key(name) && !of_unit.contains(name)
     };
-    wanted.iter().any(is_missing) || running.keys().any(was_removed)
+    wanted.iter().any(is_missing) || running.keys().map(String::as_str).any(was_removed)
 }
 
 /// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is
@@ -152,4 +157,37 @@ fn last_change(file: &str) -> Option<SystemTime> {
         )
     };
     [fs::metadata(file), fs::symlink_metadata(file)].into_iter().flatten().filter_map(time).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::io::{Read, Write};
+    use std::os::unix::ffi::OsStrExt;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_value_that_is_not_utf8_is_compared_by_its_bytes() {
+        let mut child = Command::new("/bin/cat")
+            .env_clear()
+            .env("COLOUR", OsStr::from_bytes(b"gr\xfcn"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("cat starts");
+        // `spawn` can return before Linux has set up the environment of the new program.
+        child.stdin.as_mut().expect("a pipe").write_all(b"\n").expect("cat has an input");
+        child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("cat is running");
+
+        let differs = |file: &[u8]| {
+            let wanted = environment_file::values_of(file).expect("it is valid");
+            has_other_values(child.id().cast_signed(), &wanted, &BTreeSet::new())
+        };
+
+        assert!(!differs(b"COLOUR=gr\xfcn\n"));
+        assert!(differs(b"COLOUR=gr\xf6n\n"));
+        child.wait().expect("it exits at the end of its input");
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use crate::os::procfs;
 use crate::safe_path;
 use crate::units::read::Host;
 use crate::units::read::import::Manager;
@@ -21,13 +22,13 @@ pub fn read(scope: Scope, release: Release) -> Host {
     }
 
     let file = |path: &str| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
-    let full = file("/proc/sys/kernel/hostname").filter(|name| name.contains('.'));
+    let full = procfs::text("sys/kernel/hostname").filter(|name| name.contains('.'));
     let os = read_assignments("/etc/os-release", "/usr/lib/os-release");
     let machine = read_assignments("/etc/machine-info", "");
     let known = [
         ('H', full),
         ('m', file("/etc/machine-id").filter(|id| id.len() == 32)),
-        ('v', file("/proc/sys/kernel/osrelease")),
+        ('v', procfs::text("sys/kernel/osrelease")),
         ('q', machine.get("PRETTY_HOSTNAME").cloned()),
         ('a', Some(architecture().to_owned())),
         ('s', shell()),
