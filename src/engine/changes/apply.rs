@@ -48,6 +48,7 @@ use crate::records::paths::FOREST;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
 use crate::{Engine, Reply, Time};
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -521,8 +522,9 @@ impl Engine {
         let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
-            let known: HashMap<&str, &ChildSpec> =
-                old.planned_children().iter().map(|item| (&*item.id, &**item)).collect();
+            let known: LazyCell<HashMap<&str, &ChildSpec>, _> = LazyCell::new(|| {
+                old.planned_children().iter().map(|item| (&*item.id, &**item)).collect()
+            });
             for (at, item) in part.sup.items.iter().enumerate() {
                 if let Some(place) = self.paths.below(self.nodes[node_index].path, &item.id) {
                     self.paths[place].nth = at as u32;
@@ -722,7 +724,7 @@ impl Engine {
             .map(|(i, item)| (&*item.id, i))
             .collect();
         let mut all = self.list_children(node_index);
-        all.sort_by_key(|&child_index| {
+        all.sort_by_cached_key(|&child_index| {
             position.get(&*self.child[child_index].item.id).copied().unwrap_or(usize::MAX)
         });
         self.relink(node_index, &all);

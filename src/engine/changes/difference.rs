@@ -11,6 +11,7 @@ use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::forest;
 use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec};
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -141,10 +142,12 @@ impl Engine {
             return difference;
         }
 
-        let before: HashSet<&str> = old.items.iter().map(|item| &*item.id).collect();
+        let before: LazyCell<HashSet<&str>, _> =
+            LazyCell::new(|| old.items.iter().map(|item| &*item.id).collect());
         let after: HashMap<&str, (usize, &ChildSpec)> =
             new.items.iter().enumerate().map(|(i, item)| (&*item.id, (i, &**item))).collect();
         let mut stay: Vec<(usize, ChildIndex)> = Vec::new();
+        let mut changed: Vec<(usize, ChildIndex)> = Vec::new();
         for child_index in self.children(node_index) {
             let item = &self.child[child_index].item;
             match after.get(&*item.id) {
@@ -154,7 +157,7 @@ impl Engine {
                         && self.restarts_on_key_change(child_index, planned.restart)
                         && !is_left_out(child_index)
                     {
-                        difference.changed.push(child_index);
+                        changed.push((i, child_index));
                     }
                 }
                 None if !before.contains(&*item.id) => stay.push((usize::MAX, child_index)),
@@ -163,9 +166,8 @@ impl Engine {
         }
 
         stay.sort_by_key(|&(i, _)| i);
-        let places: HashMap<ChildIndex, usize> =
-            stay.iter().enumerate().map(|(at, &(_, child_index))| (child_index, at)).collect();
-        difference.changed.sort_by_key(|child_index| places.get(child_index));
+        changed.sort_by_key(|&(i, _)| i);
+        difference.changed = changed.into_iter().map(|(_, child_index)| child_index).collect();
         difference.along = self.restarted_siblings(new, &after, &stay, &difference.changed);
         difference
     }

@@ -224,7 +224,9 @@ impl Engine {
         new: &SupervisorSpec,
         changed: &[ChildIndex],
     ) -> Vec<ChildIndex> {
-        if new.strategy != Strategy::OneForOne || self.nodes[node_index].sup.is_pool() {
+        let has_pools = new.items.iter().any(|item| item.worker().is_some_and(|it| it.pool != 0));
+        if !has_pools || new.strategy != Strategy::OneForOne || self.nodes[node_index].sup.is_pool()
+        {
             return Vec::new();
         }
 

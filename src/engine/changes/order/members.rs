@@ -9,6 +9,7 @@ use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec, start_order};
 use crate::{Engine, Gen, Key, PathId};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 
@@ -330,8 +331,8 @@ impl Search<'_> {
         let engine = self.engine;
         let node = &engine.nodes[node_index];
         let removed: HashSet<&ChildIndex> = removed.iter().collect();
-        let known: HashMap<&str, &ChildSpec> =
-            node.sup.items.iter().map(|it| (&*it.id, &**it)).collect();
+        let known: LazyCell<HashMap<&str, &ChildSpec>, _> =
+            LazyCell::new(|| node.sup.items.iter().map(|it| (&*it.id, &**it)).collect());
 
         let is_listed = new.order == Order::Listed;
         let listed =
@@ -342,7 +343,8 @@ impl Search<'_> {
         let first = self.order.members.len();
         let mut has_any_behind = false;
         // For each child so far: its path, its members, and whether it is behind a rolling restart.
-        let mut added: HashMap<&str, (PathId, Range<usize>, bool)> = HashMap::new();
+        let mut added: HashMap<&str, (PathId, Range<usize>, bool)> =
+            HashMap::with_capacity(new.items.len());
 
         for item in sequence.into_iter().map(|at| &new.items[at]) {
             let Some(path) = engine.paths.below(node.path, &item.id) else { continue };
