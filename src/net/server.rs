@@ -104,23 +104,3 @@ fn serve_boxed(
         let _ = connection.await;
     })
 }
-
-/// Answers the requests on `stream` in a task of its own. Handlers can extract `client` as
-/// `ConnectInfo`.
-#[cfg(feature = "full")]
-pub(crate) fn serve_client<C>(stream: impl Stream + 'static, client: C, router: &axum::Router)
-where
-    C: Clone + Send + Sync + 'static,
-{
-    use hyper::service::Service;
-
-    let router = hyper_util::service::TowerToHyperService::new(router.clone());
-    crate::util::task::spawn(serve(stream, &Builder::new(), move |mut request| {
-        request.extensions_mut().insert(axum::extract::ConnectInfo(client.clone()));
-        let response = router.call(request);
-        async move {
-            let Ok(response) = response.await;
-            response
-        }
-    }));
-}

@@ -44,6 +44,7 @@ mod past;
 mod problems;
 #[cfg(feature = "web")]
 mod relay;
+pub(crate) mod router;
 #[cfg(feature = "web")]
 pub mod server;
 #[cfg(feature = "web")]

@@ -29,10 +29,11 @@ use super::accounts::Role;
 use super::listen::{Connections, Peer};
 use super::live::Live;
 use super::logs::LogQuery;
+use super::router::serve_client;
 use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
 use crate::control::client::Answers;
-use crate::net::server::serve_client;
+use crate::control::request_size::read_within_limits;
 use crate::record::analysis::condition::Report;
 use crate::util::report::{Code, Failure};
 use crate::util::task::{spawn, spawn_blocking};
@@ -78,13 +79,21 @@ pub async fn serve(
         .route("/logout", post(log_out))
         .merge(known)
         .fallback(not_found)
-        .layer(middleware::from_fn(crate::control::request_size::limit))
+        .layer(middleware::from_fn(limit_size))
         .layer(middleware::from_fn_with_state(console.clone(), check_origin))
         .with_state(console);
 
     loop {
         let (stream, address) = connections.accept().await;
         serve_client(stream, Peer(address), &app);
+    }
+}
+
+/// Middleware that refuses an oversized request before any handler sees it.
+async fn limit_size(request: Request, next: Next) -> Response {
+    match read_within_limits(request).await {
+        Ok(request) => next.run(request.map(Into::into)).await,
+        Err(refusal) => refusal.into_response(),
     }
 }
 

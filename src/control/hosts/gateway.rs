@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use axum::extract::{self, State};
-use axum::response::{IntoResponse, Response};
+use http::Response;
+use http::request::Parts;
 use http_body_util::BodyExt;
 use hyper::Uri;
+use hyper::server::conn::http1::Builder;
 use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
@@ -26,12 +27,14 @@ use crate::control::api::{ApiError, KEEP_WAITING};
 use crate::control::places::Host;
 use crate::control::{json_lines_response, problem_response};
 use crate::net::client::DaemonConnection;
-use crate::net::server::serve_client;
+use crate::net::server::{Body, serve};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn};
 
 const DIRECTORY_PREFIX: &str = "woodward-hosts-";
+/// The pause after a failed `accept`, which usually means that there is no free descriptor.
+const ACCEPT_DELAY: Duration = Duration::from_secs(1);
 /// The time between two searches for a host's daemons.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 /// Once a host has answered, the client starts without the others after this time.
@@ -226,29 +229,29 @@ impl Forwarded {
         Ok((link.clone(), socket.clone()))
     }
 
-    async fn serve(self: Arc<Self>, mut listener: UnixListener, number: usize) {
-        if self.mode == Mode::Renamed {
-            let router = axum::Router::new().fallback(proxy).with_state((self, number));
-            loop {
-                let (stream, _) = axum::serve::Listener::accept(&mut listener).await;
-                serve_client(stream, (), &router);
+    async fn serve(self: Arc<Self>, listener: UnixListener, number: usize) {
+        loop {
+            let Ok((mut stream, _)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_DELAY).await;
+                continue;
+            };
+
+            if self.mode == Mode::Renamed {
+                let host = self.clone();
+                spawn(serve(stream, &Builder::new(), move |request| {
+                    proxy(host.clone(), number, request.into_parts().0)
+                }));
+            } else if let Ok((link, socket)) = self.daemon(number) {
+                spawn(async move {
+                    let mut channel = link.request(&Request::Connect(socket)).await;
+                    let _ = tokio::io::copy_bidirectional(&mut stream, &mut channel).await;
+                });
             }
-        }
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let Ok((link, socket)) = self.daemon(number) else { continue };
-            spawn(async move {
-                let mut channel = link.request(&Request::Connect(socket)).await;
-                let _ = tokio::io::copy_bidirectional(&mut stream, &mut channel).await;
-            });
         }
     }
 
     /// Passes one request to a daemon, and renames the paths in both directions.
-    async fn forward(
-        &self,
-        number: usize,
-        request: hyper::http::request::Parts,
-    ) -> Result<Response, ApiError> {
+    async fn forward(&self, number: usize, request: Parts) -> Result<Response<Body>, ApiError> {
         let (link, socket) = self.daemon(number)?;
         let failed =
             |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
@@ -294,17 +297,13 @@ impl Forwarded {
                 let _ = lines.send(rename::response(&rest, &prefix).into()).await;
             }
         });
-        Ok(response.into_response())
+        Ok(response)
     }
 }
 
-async fn proxy(
-    State((host, number)): State<(Arc<Forwarded>, usize)>,
-    request: extract::Request,
-) -> Response {
+async fn proxy(host: Arc<Forwarded>, number: usize, request: Parts) -> Response<Body> {
     // With this code, clients show the host's services as unknown instead of hiding them.
-    let unknown = |problem: ApiError| {
-        problem_response(&Failure { code: Code::TryAgain, ..problem.into() }).into_response()
-    };
-    host.forward(number, request.into_parts().0).await.unwrap_or_else(unknown)
+    let unknown =
+        |problem: ApiError| problem_response(&Failure { code: Code::TryAgain, ..problem.into() });
+    host.forward(number, request).await.unwrap_or_else(unknown)
 }

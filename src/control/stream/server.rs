@@ -7,8 +7,10 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::{Mutex, mpsc};
 
@@ -77,12 +79,8 @@ impl From<Failure> for Abort {
     }
 }
 
-/// A connection, whose halves are boxed so that this module is compiled only once.
-trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
 struct Reader {
-    half: ReadHalf<Box<dyn Duplex>>,
+    half: ReadHalf<TokioIo<Upgraded>>,
     received: Vec<u8>,
 }
 
@@ -136,7 +134,7 @@ impl Reader {
     }
 }
 
-type Sink = WriteHalf<Box<dyn Duplex>>;
+type Sink = WriteHalf<TokioIo<Upgraded>>;
 
 /// The sending half. It keeps what it has not sent yet, so a cancelled send cannot leave half a
 /// frame.
@@ -160,15 +158,10 @@ impl Writer {
 }
 
 impl Session {
-    /// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP
-    /// request.
-    pub(super) async fn serve(
-        self,
-        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        received: Vec<u8>,
-    ) {
-        let (reading, writing) = tokio::io::split(Box::new(connection) as Box<dyn Duplex>);
-        let mut reader = Reader { half: reading, received };
+    /// Serves a connection that has been upgraded.
+    pub(super) async fn serve(self, connection: Upgraded) {
+        let (reading, writing) = tokio::io::split(TokioIo::new(connection));
+        let mut reader = Reader { half: reading, received: Vec::new() };
         let writer = Writer(Mutex::new((writing, Vec::new())));
         let outcome = match self.action {
             Action::Attach => attach(self, &mut reader, &writer).await,

@@ -62,6 +62,10 @@ pub(crate) const RPC_RESPONSE: Limit = Limit::bytes("XML-RPC response size", 64 
 
 /// The path and query of a request. The `http` crate enforces this limit.
 pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
+/// The header fields of a request, together.
+pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
+/// The body of a request.
+pub(crate) const REQUEST_BODY: Limit = Limit::bytes("request body size", MIB);
 /// A stored revision, a trace for `replay`, or exported events for `cluster audit`.
 pub(crate) const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
 
@@ -71,7 +75,7 @@ pub(crate) use full::*;
 /// Limits of the readers that the small build does not have.
 #[cfg(feature = "full")]
 mod full {
-    use super::{KIB, Limit, MIB};
+    use super::{Limit, MIB};
 
     /// Files and directories in an ACS configuration database.
     pub(crate) const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
@@ -87,10 +91,6 @@ mod full {
     pub(crate) const COPY_SIZE: Limit = Limit::bytes("copied files size", 64 * MIB);
     /// The entries of all `crash_restarts` and `crash_stops` in the output of `plan --json`.
     pub(crate) const RESTART_ENTRIES: Limit = Limit::count("restart list entries", 100_000_000);
-    /// The header fields of a request, together.
-    pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
-    /// The body of a request.
-    pub(crate) const REQUEST_BODY: Limit = Limit::bytes("request body size", MIB);
 }
 
 impl Limit {

@@ -24,7 +24,6 @@ use crate::control::hosts::gateway::create_directory;
 use crate::control::places::Host;
 use crate::control::problem_response;
 use crate::control::resolve;
-use crate::net::server::serve_client;
 use crate::os::clock;
 use crate::record::analysis::condition::Report;
 use crate::record::analysis::problems::ProblemList;
@@ -35,6 +34,7 @@ use crate::units::Scope;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 use crate::util::task::{spawn, spawn_blocking};
+use crate::web::router::serve_client;
 
 /// The time between two searches for installed trees.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
