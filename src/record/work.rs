@@ -52,7 +52,6 @@ impl WorkAtRisk {
         self.awaited.extend(missing);
     }
 
-    #[cfg(feature = "full")]
     pub(crate) fn is_empty(&self) -> bool {
         self.awaited.is_empty() && self.cut.is_empty()
     }

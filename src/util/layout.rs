@@ -48,7 +48,6 @@ pub(crate) fn pad(text: &str, width: usize) -> String {
 }
 
 /// The width and alignment of a column of a [`table`].
-#[cfg(feature = "full")]
 #[derive(Clone, Copy)]
 pub(crate) enum Column {
     /// As wide as its widest cell, and aligned to the left.
@@ -61,7 +60,6 @@ pub(crate) enum Column {
 
 /// Returns a line for each row, with its newline and without trailing spaces. Two spaces separate
 /// the columns, and a column without any text is left out unless it is fixed.
-#[cfg(feature = "full")]
 pub(crate) fn table<const N: usize>(
     indent: usize,
     columns: [Column; N],
@@ -102,7 +100,6 @@ mod tests {
         assert_eq!(definition("now  ", " ", 5, 10), "now\n");
     }
 
-    #[cfg(feature = "full")]
     #[test]
     fn the_cells_of_a_table_are_measured_in_columns() {
         let rows = [
