@@ -86,7 +86,7 @@ fn help_has_the_rules_of_a_key_a_deviation_and_a_command() {
     let files = ["Manual:  docs/guides/deploying.md\n", "\n  * `.git`, ", "\n    files = ["];
     check(&bed, &["help", "files"], 0, &files);
     check(&bed, &["help", "container"], 0, &["container.keep\n"]);
-    check(&bed, &["help", "container.keep"], 0, &["`docker rm NAME`"]);
+    check(&bed, &["help", "container.keep"], 0, &["localhost/woodward-kept:TAG"]);
     check(&bed, &["help", "log-file"], 0, &["Native:  Lines in log files", "Plain:   Create"]);
     check(&bed, &["help", "no-escalation"], 0, &["Plain:   No failure escalates"]);
 
