@@ -43,10 +43,11 @@ fn read_source(
 ) -> Option<FileId> {
     let wrong = |vars: &mut Variables, why: String| {
         let message = format!("cannot read {}: {why}", path.display());
-        match named {
+        let error = match named {
             Some(span) => vars.report.error(span, message),
             None => vars.report.without_span(Severity::Error, message),
         };
+        error.maybe_hint(crate::tree::hint_to_discard_overrides(path));
     };
 
     let moved = vars.relocation.as_ref().map(|moved| moved.origin(path));
