@@ -92,7 +92,7 @@ fn help_has_the_rules_of_a_key_a_deviation_and_a_command() {
 
     let guarantee = "Exit code 0 guarantees:\n  The failover group is down";
     check(&bed, &["help", "cluster", "stop"], 0, &[guarantee, "\nExamples:\n"]);
-    assert!(!check(&bed, &["cluster", "stop", "-h"], 0, &[]).contains(guarantee));
+    check(&bed, &["help", "schedule.at"], 0, &["Value:   a string or a list of strings\n"]);
 }
 
 #[test]

@@ -129,7 +129,8 @@ fn proved_keys() -> String {
     format!(
         "## Proved keys\n\n\
          `--mode auto` generates native units only for these keys. A key that is set to its default does not count. `--mode native` allows\n\
-         the other keys that native units can express, and `--accept NAME` a key for which `auto` names a deviation.\n\n\
+         the other keys that native units can express, and `--accept NAME` a key for which `auto` names a deviation.\n\
+         `restart = \"transient\"` is not proved for a supervisor.\n\n\
          | Proof | Keys |\n|---|---|\n\
          | Random trees have equal outcomes under woodward and systemd. | {} |\n\
          | The key becomes one directive, and has one test under systemd. | {} |\n\

@@ -288,25 +288,19 @@ fn two_column_row(name: &str, width: usize, text: &str) -> String {
     layout::definition(&format!("  {name}  "), text, width + 4, WIDTH)
 }
 
-/// Ends the help of each command with its guarantee, which `-h` leaves out, and with its examples.
+/// Ends the help of each command with its guarantee and its examples.
 fn with_examples(mut command: Command, path: &str) -> Command {
-    if let Some(guarantee) = guarantees::of(path) {
-        let note = command.get_after_long_help().or(command.get_after_help());
-        let before = note.map(|text| format!("{text}\n\n")).unwrap_or_default();
-        let text = wrap_indented(&format!("  {guarantee}"), 2);
-        command = command.after_long_help(format!(
-            "{before}{}:\n{}",
-            guarantees::HEADING,
-            text.trim_end()
-        ));
-    }
-
     let examples: Vec<String> = examples(path)
         .iter()
         .map(|example| format!("  # {}\n  {}", example.purpose, example.line))
         .collect();
     if !examples.is_empty() {
-        let section = format!("Examples:\n{}", examples.join("\n\n"));
+        let mut section = format!("Examples:\n{}", examples.join("\n\n"));
+        if let Some(guarantee) = guarantees::of(path) {
+            let text = wrap_indented(&format!("  {guarantee}"), 2);
+            section = format!("{}:\n{text}\n{section}", guarantees::HEADING);
+        }
+
         if let Some(long) = command.get_after_long_help().map(|text| format!("{text}\n\n{section}"))
         {
             command = command.after_long_help(long);

@@ -52,7 +52,7 @@ macro_rules! families {
 
 families! {
     UP = "woodward_up", Gauge, [],
-        "1 if at least one daemon responds.";
+        "1 if at least one daemon responds, or the host has native units.";
     SILENT = "woodward_silent", Gauge, [],
         "Number of daemons that do not respond. Their trees are not reported.";
     DAEMON = "woodward_daemon", Info, ["tree", "version"],

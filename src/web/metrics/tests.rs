@@ -75,7 +75,9 @@ fn label_values_are_escaped() {
 fn without_a_daemon_woodward_up_is_zero() {
     assert_eq!(
         text(&Told::default()),
-        "# TYPE woodward_up gauge\n# HELP woodward_up 1 if at least one daemon responds.\nwoodward_up 0\n\
+        "# TYPE woodward_up gauge\n\
+         # HELP woodward_up 1 if at least one daemon responds, or the host has native units.\n\
+         woodward_up 0\n\
          # TYPE woodward_silent gauge\n\
          # HELP woodward_silent Number of daemons that do not respond. Their trees are not reported.\n\
          woodward_silent 0\n# EOF\n"

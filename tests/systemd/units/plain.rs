@@ -146,7 +146,7 @@ fn an_export_begins_with_its_major_deviations_and_their_remedy_works() {
     let report = String::from_utf8_lossy(&output.stderr);
 
     assert!(report.contains(", plain\n  no-console: ") && report.contains("`stdin"), "{report}");
-    assert!(report.contains("/docs/reference/plain-units.md\n"), "{report}");
+    assert!(report.contains("/docs/reference/unit-deviations.md\n"), "{report}");
     let json =
         directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml", "--json"]);
     for name in ["not-inherited", "systemd-defaults", "backoff-rules"] {

@@ -270,9 +270,8 @@ impl Report {
             }
         }
         if !self.lists_common && self.deviations.iter().any(|found| found.common) {
-            let page = if self.mode == PLAIN { "plain-units" } else { "unit-deviations" };
             out += &format!(
-                "  common deviations: see units generate --all-deviations, or {REFERENCE}/{page}.md\n"
+                "  common deviations: see units generate --all-deviations, or {REFERENCE}/unit-deviations.md\n"
             );
         }
 
