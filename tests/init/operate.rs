@@ -2,6 +2,7 @@
 //! build as the daemon, and with both builds as the client.
 
 use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::process::Output;
 
@@ -161,4 +162,23 @@ fn the_socket_of_an_init_serves_plain_http_clients() {
     assert_eq!(request("GET /v1/why?paht=web HTTP/1.0").0, "400");
     assert_ne!(request("GET /v1/start?path=web HTTP/1.0").0, "200");
     assert_eq!(request("GET /v1/up?path=web HTTP/1.0").1["up"], false);
+}
+
+/// `nc` and `socat` close their sending side at the end of their input.
+#[test]
+fn a_client_that_has_stopped_sending_gets_its_response() {
+    let init = start();
+
+    for version in ["1.0", "1.1"] {
+        let mut stream = UnixStream::connect(init.path().join("sock")).expect("a connection");
+        let request = format!("GET /v1/find?path=web HTTP/{version}\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("the request is sent");
+        stream.shutdown(Shutdown::Write).expect("the sending side is closed");
+
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        let (_, body) = response.split_once("\r\n\r\n").expect("headers and a body");
+        let found: Value = serde_json::from_str(body).expect("JSON");
+        assert_eq!(found["paths"][0], "box/web");
+    }
 }
