@@ -85,6 +85,7 @@ pub(crate) mod real {
 
     use super::{Files, Path, TlsError};
     use crate::settings;
+    use crate::util::values::encoding;
 
     /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]
@@ -459,16 +460,31 @@ pub(crate) mod real {
         }
     }
 
+    /// Reads a PEM file. Anything may surround its sections, such as the zero byte that ends a
+    /// string in C.
     fn read(file: &Path) -> Result<String, TlsError> {
-        settings::file::text(file).map_err(|error| unusable(file, error))
+        let bytes = settings::file::read(file).map_err(|error| unusable(file, error))?;
+        encoding::decode_with_zero_bytes(&bytes).map_err(|error| unusable(file, error))
+    }
+
+    /// Explains why a file lacks the wanted section. Its encoding is the cause if it is not text.
+    fn lacks_section(file: &Path, text: &str, why: impl std::fmt::Display) -> TlsError {
+        match encoding::refuse_zero_bytes(text.as_bytes()) {
+            Ok(()) => unusable(file, why),
+            Err(cause) => unusable(file, format!("{why}; {cause}")),
+        }
     }
 
     /// Reads all certificates in a PEM file.
     pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let all: Vec<_> = CertificateDer::pem_slice_iter(read(file)?.as_bytes())
+        let text = read(file)?;
+        let all: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|error| pem_error(file, error))?;
-        if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
+        if all.is_empty() {
+            return Err(lacks_section(file, &text, "it contains no certificate"));
+        }
+        Ok(all)
     }
 
     /// Reads the private key in a PEM file.
@@ -480,6 +496,8 @@ pub(crate) mod real {
                     file,
                     "the key is encrypted; remove its password with `openssl pkey -in FILE`",
                 )
+            } else if matches!(error, pem::Error::NoItemsFound) {
+                lacks_section(file, &text, error)
             } else {
                 pem_error(file, error)
             }
@@ -526,6 +544,25 @@ pub use real::Tls;
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_bytes_are_an_error_only_in_a_file_without_a_section() {
+        let file = tempfile::NamedTempFile::new().expect("a file can be made");
+        let section = |name| format!("-----BEGIN {name}-----\nMIIB\n-----END {name}-----\n");
+        let text = section("CERTIFICATE") + &section("PRIVATE KEY");
+        let errors = |bytes: Vec<u8>| {
+            std::fs::write(&file, bytes).expect("a file can be written");
+            [real::certificates(file.path()).err(), real::private_key(file.path()).err()]
+        };
+
+        for error in errors(format!("{text}\0").into_bytes()) {
+            assert!(error.is_none(), "{error:?}");
+        }
+        for error in errors(text.encode_utf16().flat_map(u16::to_le_bytes).collect()) {
+            let message = error.expect("it is refused").to_string();
+            assert!(message.ends_with("UTF-16 without a byte order mark"), "{message}");
+        }
+    }
 
     #[test]
     fn an_invalid_certificate_file_is_reported_with_its_path() {
