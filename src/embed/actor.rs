@@ -157,8 +157,8 @@ async fn run<A: Actor>(
     let (sender, mut events) = mpsc::unbounded_channel();
     let (observer, _) = ActorRuntime::spawn(None, Observer(sender), ()).await?;
     let _observer = KillOnDrop(observer.get_cell());
-    task.defer_abort();
-    if task.is_aborted() {
+    task.0.defer_abort();
+    if task.0.is_aborted() {
         return Ok(());
     }
 
@@ -195,7 +195,7 @@ async fn run<A: Actor>(
     let relay_stop = async {
         tokio::select! {
             biased;
-            () = task.aborted() => {}
+            () = task.0.aborted() => {}
             () = task.stopped() => {}
         }
         slot.withdraw();
@@ -203,10 +203,10 @@ async fn run<A: Actor>(
         if !mailbox.is_discarded && actor.get_status() >= ActorStatus::Running {
             mailbox.close(&actor);
         } else {
-            if !task.is_aborted() {
+            if !task.0.is_aborted() {
                 cell.0.stop(None);
             }
-            task.aborted().await;
+            task.0.aborted().await;
             links.add(&cell.0);
             cell.0.kill();
         }
@@ -240,7 +240,7 @@ async fn run<A: Actor>(
     }
 
     // A kill that the supervisor requested is not a failure of the actor.
-    if task.is_aborted() { Ok(()) } else { outcome }
+    if task.0.is_aborted() { Ok(()) } else { outcome }
 }
 
 /// Follows the events of an actor until ractor reports its exit, and returns the task's outcome.
@@ -271,8 +271,8 @@ async fn wait_for_linked(task: &Context, links: &Links) -> bool {
     let give_up = async {
         tokio::select! {
             biased;
-            () = task.aborted() => {}
-            () = task.stopped() => task.aborted().await,
+            () = task.0.aborted() => {}
+            () = task.stopped() => task.0.aborted().await,
             () = tokio::time::sleep(LINKED_TIMEOUT) => return,
         }
         links.kill();

@@ -300,6 +300,24 @@ impl<T: Debug> Debug for CheckSpec<T> {
     }
 }
 
+/// Formats an error with its [sources](std::error::Error::source), separated by colons, as woodward does for
+/// the error of a task or an actor. A source that the error before it already quotes is left out.
+///
+/// Use it in a [check](check()), whose error is known only by its `Display` text.
+///
+/// # Examples
+/// ```
+/// #[derive(Debug, thiserror::Error)]
+/// #[error("cannot slew")]
+/// struct Slew(#[source] std::io::Error);
+///
+/// let error = Slew(std::io::Error::other("the serial line is gone"));
+/// assert_eq!(woodward::embed::error_chain(&error), "cannot slew: the serial line is gone");
+/// ```
+pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+    crate::runtime::embedding::task::error_chain(error)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::embed::Builder;

@@ -102,7 +102,7 @@ impl<A: Actor> Tracked<A> {
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
         let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
-        self.mailbox.task.supervise(self.actor.pre_start(myself, arguments)).await
+        self.mailbox.task.0.supervise(self.actor.pre_start(myself, arguments)).await
     }
 
     async fn post_start(
@@ -111,7 +111,7 @@ impl<A: Actor> Tracked<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
-        self.mailbox.task.supervise(self.actor.post_start(myself, state)).await
+        self.mailbox.task.0.supervise(self.actor.post_start(myself, state)).await
     }
 
     async fn handle(
@@ -167,7 +167,7 @@ impl<A: Actor> Tracked<A> {
         let _note = NoteOnDrop { links: &self.links, actor: Some(myself.get_cell()) };
 
         self.mailbox.take_failure()?;
-        if self.mailbox.task.is_aborted() {
+        if self.mailbox.task.0.is_aborted() {
             return Ok(());
         }
         self.mailbox.unless_killed(self.actor.post_stop(myself, state)).await

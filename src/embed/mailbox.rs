@@ -71,7 +71,7 @@ impl<M: Message> Mailbox<M> {
     /// Returns the reference to pass to the next handler, or `None` if no handler may run any more.
     pub(super) fn begin(&self, actor: &ActorRef<M>) -> Option<ActorRef<M>> {
         let is_over =
-            if self.is_discarded { self.task.is_stopping() } else { self.task.is_aborted() };
+            if self.is_discarded { self.task.is_stopping() } else { self.task.0.is_aborted() };
 
         let mut state = self.state.locked();
         state.is_handling = state.failure.is_none() && !is_over;
@@ -107,8 +107,8 @@ impl<M: Message> Mailbox<M> {
     pub(super) async fn unless_killed(&self, method: impl Future<Output = Outcome>) -> Outcome {
         tokio::select! {
             biased;
-            outcome = self.task.supervise(method) => outcome,
-            () = self.task.aborted() => Ok(()),
+            outcome = self.task.0.supervise(method) => outcome,
+            () = self.task.0.aborted() => Ok(()),
         }
     }
 

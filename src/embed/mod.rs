@@ -190,6 +190,7 @@ mod actor;
 mod actor_handle;
 mod check;
 mod child;
+mod context;
 mod control;
 mod directory;
 mod dropped;
@@ -219,10 +220,11 @@ use std::path::{Path, PathBuf};
 
 pub use crate::plan::Probe;
 pub use crate::record::view::State;
-pub use crate::runtime::embedding::task::{Context, Outcome};
+pub use crate::runtime::embedding::task::Outcome;
 pub use actor_handle::ActorHandle;
 pub use check::check;
 pub use child::{Child, Service, Supervisor, Task};
+pub use context::Context;
 pub use control::Control;
 pub use end::FinishError;
 pub use job::Job;
@@ -251,6 +253,7 @@ pub mod details {
     //! [`check()`](super::check()) or a [`Probe`](super::Probe), which convert into them.
 
     pub use super::actor_handle::ActorError;
+    pub use super::check::error_chain;
     pub use super::check::{Checks, Condition, OwnCheck};
     pub use super::child::{AnyChild, BuildError, Group, Process, Routine, Worker};
     pub use super::control::Statuses;
@@ -271,7 +274,6 @@ pub mod details {
         Exhausted as LimitPolicy, Failure as CheckFailure, Health as CheckResults, HealthRecord,
         Held, Kind, Limit, Row, View,
     };
-    pub use crate::runtime::embedding::task::error_chain;
     pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
     pub use woodward_engine::effect::TreeEnd;
     pub use woodward_engine::spec::{AutoShutdown, Exhausted, InitialStart, Order};

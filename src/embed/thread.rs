@@ -82,7 +82,7 @@ async fn run(
     task: Context,
     body: Arc<impl Fn(Context) -> Outcome + Send + Sync + 'static>,
 ) -> Outcome {
-    task.clean_up_on_thread();
+    task.0.clean_up_on_thread();
     let context = task.clone();
     task.blocking(move || body(context)).await?
 }

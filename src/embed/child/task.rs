@@ -7,8 +7,9 @@ use std::time::Duration;
 use woodward_engine::spec::Shutdown;
 
 use super::{Child, Routine, Task, Work};
+use crate::embed::Context;
 use crate::plan::{Output, Probe, WorkerPlan};
-use crate::runtime::embedding::task::{Body, Context, Outcome};
+use crate::runtime::embedding::task::{Body, Outcome};
 
 impl Child<Routine> {
     /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal
@@ -127,5 +128,5 @@ pub(in crate::embed) fn box_body<F>(body: impl Fn(Context) -> F + Send + Sync + 
 where
     F: Future<Output = Outcome> + Send + 'static,
 {
-    Arc::new(move |context| Box::pin(body(context)))
+    Arc::new(move |context| Box::pin(body(Context(context))))
 }

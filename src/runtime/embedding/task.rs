@@ -70,10 +70,7 @@ struct Registry {
 /// A value of the module `embed`, whose types this module cannot name.
 type Host = Arc<dyn Any + Send + Sync>;
 
-/// The handle that a task receives at each start. The task uses it to learn when to stop, and to
-/// report its readiness, liveness and status.
-///
-/// A task runs in a `tracing` span named `task`, with the fields `path` and `generation`.
+/// One run of a task, as the task itself sees it. `embed` wraps it, and documents its methods.
 #[derive(Clone)]
 pub struct Context {
     identity: TaskIdentity,
@@ -216,71 +213,18 @@ impl Debug for Tasks {
 
 impl Context {
     /// Returns the full path of this task, such as `site/poller`.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Task;
-    /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let poller = Task::new("poller", |task| async move {
-    ///     assert_eq!(task.path(), "site/poller");
-    ///     Ok(())
-    /// });
-    /// # let poller = poller.restart(Restart::Transient).significant();
-    /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
-    /// # Builder::new(tree).start().await?.finish().await?;
-    /// # Ok(()) }
-    /// ```
     pub fn path(&self) -> &str {
         &self.identity.path
     }
 
     /// Returns the generation number, which identifies this run of the task and increases with each
     /// start.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Task;
-    /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let poller = Task::new("poller", |task| async move {
-    ///     println!("writing to frames-{}.fits", task.generation());
-    ///     Ok(())
-    /// });
-    /// # let poller = poller.restart(Restart::Transient).significant();
-    /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
-    /// # Builder::new(tree).start().await?.finish().await?;
-    /// # Ok(()) }
-    /// ```
     pub fn generation(&self) -> u64 {
         self.identity.generation
     }
 
-    /// Returns the value of an argument that was passed to
-    /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance), or `None` if there is no
-    /// argument with this name.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::{Builder, Strategy, Supervisor, Task};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let camera = Task::new("camera", |task| async move {
-    ///     task.status(format!("on port {}", task.argument("port").ok_or("no port given")?));
-    ///     task.stopped().await;
-    ///     Ok(())
-    /// });
-    /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(camera);
-    /// let running = Builder::new(tree).start().await?;
-    /// running.spawn_instance("cameras", &[("port", "7")]).await?;
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns the value of an argument that was passed to `Control::spawn_instance`, or `None` if
+    /// there is no argument with this name.
     pub fn argument(&self, name: &str) -> Option<&str> {
         self.identity
             .arguments
@@ -290,32 +234,7 @@ impl Context {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Waits until the task is requested to stop. The task must then return within its shutdown
-    /// timeout, or its future is dropped. Returning `Ok` after the request is recorded as an
-    /// orderly `shutdown`.
-    ///
-    /// This method is cancel safe, and resolves at once if the request has already been made.
-    ///
-    /// # Examples
-    /// ```
-    /// use std::time::Duration;
-    /// use woodward::embed::Task;
-    /// # use woodward::embed::{Builder, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let poller = Task::new("poller", |task| async move {
-    ///     loop {
-    ///         tokio::select! {
-    ///             () = tokio::time::sleep(Duration::from_secs(1)) => println!("polling"),
-    ///             () = task.stopped() => return Ok(()),
-    ///         }
-    ///     }
-    /// });
-    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Waits until the task is requested to stop.
     pub async fn stopped(&self) {
         self.run.until(|state| state.stop).await;
     }
@@ -346,80 +265,17 @@ impl Context {
         self.run.until(|state| state.abort).await;
     }
 
-    /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the
-    /// task uses [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
-    ///
-    /// # Examples
-    /// ```
-    /// use std::time::Duration;
-    /// use woodward::embed::{Builder, Supervisor, Task};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let camera = Task::new("camera", |task| async move {
-    ///     // Cool the sensor down here.
-    ///     task.ready();
-    ///     task.stopped().await;
-    ///     Ok(())
-    /// });
-    /// let tree = Supervisor::new("site").child(camera.notifies(Duration::from_secs(600)));
-    /// let running = Builder::new(tree).start().await?;
-    /// assert!(running.ready().await);
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Reports that the task is ready, like `READY=1` in sd_notify.
     pub fn ready(&self) {
         (self.notifier.0)(Notification::Ready);
     }
 
-    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
-    /// It can be called at any rate.
-    ///
-    /// # Examples
-    /// ```
-    /// use std::time::Duration;
-    /// use woodward::embed::Task;
-    /// # use woodward::embed::{Builder, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let poller = Task::new("poller", |task| async move {
-    ///     loop {
-    ///         task.alive();
-    ///         tokio::select! {
-    ///             () = tokio::time::sleep(Duration::from_secs(1)) => {}
-    ///             () = task.stopped() => return Ok(()),
-    ///         }
-    ///     }
-    /// });
-    /// let poller = poller.watchdog(Duration::from_secs(30));
-    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Feeds the task's watchdog, like `WATCHDOG=1` in sd_notify.
     pub fn alive(&self) {
         (self.notifier.0)(Notification::Alive);
     }
 
-    /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text
-    /// clears it.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Task;
-    /// # use woodward::embed::{Builder, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let poller = Task::new("poller", |task| async move {
-    ///     task.status("tracking M31");
-    ///     task.stopped().await;
-    ///     Ok(())
-    /// });
-    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
+    /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify.
     pub fn status(&self, text: impl Into<String>) {
         (self.notifier.0)(Notification::Status(text.into()));
     }
@@ -445,18 +301,6 @@ pub(crate) fn causes<'a>(
 
 /// Formats an error with its [sources](Error::source), separated by colons, as woodward does for
 /// the error of a task or an actor. A source that the error before it already quotes is left out.
-///
-/// Use it in a [check](crate::embed::check()), whose error is known only by its `Display` text.
-///
-/// # Examples
-/// ```
-/// #[derive(Debug, thiserror::Error)]
-/// #[error("cannot slew")]
-/// struct Slew(#[source] std::io::Error);
-///
-/// let error = Slew(std::io::Error::other("the serial line is gone"));
-/// assert_eq!(woodward::embed::error_chain(&error), "cannot slew: the serial line is gone");
-/// ```
 pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     for source in causes(error).skip(1) {

@@ -24,63 +24,17 @@ fn must_stop(state: &RunState) -> bool {
 
 impl Context {
     /// Returns whether the task has been requested to stop, without waiting.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Task;
-    ///
-    /// # fn read_encoder() -> std::io::Result<()> { Ok(()) }
-    /// let encoder = Task::thread("encoder", |task| {
-    ///     while !task.is_stopping() {
-    ///         read_encoder()?;
-    ///     }
-    ///     Ok(())
-    /// });
-    /// ```
     pub fn is_stopping(&self) -> bool {
         must_stop(&self.run.state())
     }
 
-    /// Blocks this thread until the task is requested to stop, for at most `timeout`. Returns
-    /// whether it has been requested to. [`Duration::MAX`] means no limit. In async code, use
-    /// [`Context::stopped`].
-    ///
-    /// # Examples
-    /// ```
-    /// use std::time::Duration;
-    /// use woodward::embed::Task;
-    ///
-    /// let weather = Task::thread("weather", |task| {
-    ///     while !task.wait_for_stop(Duration::from_secs(10)) {
-    ///         println!("reading the sensors");
-    ///     }
-    ///     Ok(())
-    /// });
-    /// ```
+    /// Blocks this thread until the task is requested to stop, for at most `timeout`.
     pub fn wait_for_stop(&self, timeout: Duration) -> bool {
         block_on(self.run.until(must_stop), timeout).is_some()
     }
 
     /// Runs a blocking call on a new thread that belongs to this run of the task, and returns its
-    /// result. Use it in an async task or an actor instead of `tokio::task::spawn_blocking`.
-    ///
-    /// The rules of [`Task::thread`](crate::embed::Task::thread) apply to the call, even if this
-    /// future is dropped. The task does not restart while the call runs, and the call cannot
-    /// keep the program from exiting. A panic is passed on to the caller.
-    ///
-    /// # Errors
-    /// Fails if no thread can be created, or if this run of the task has already exited.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Task;
-    ///
-    /// let sensor = Task::new("sensor", |task| async move {
-    ///     let reading = task.blocking(|| std::fs::read_to_string("/dev/ttyUSB0")).await??;
-    ///     task.status(reading);
-    ///     Ok(())
-    /// });
-    /// ```
+    /// result.
     pub async fn blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,

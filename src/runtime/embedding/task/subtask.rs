@@ -6,30 +6,7 @@ use super::Context;
 use crate::util::task::{Boxed, boxed};
 
 impl Context {
-    /// Spawns a subtask, such as a timer or the handler of a connection. Use it instead of
-    /// `tokio::spawn`, whose tasks survive a restart and whose panics go unnoticed.
-    ///
-    /// The subtask is dropped at its next `.await` when this run of the task exits, and the next
-    /// run waits for that. If it panics, the task is killed and has crashed. A task that is
-    /// already stopping can finish its cleanup first. The returned handle cancels the subtask
-    /// earlier.
-    ///
-    /// # Examples
-    /// ```
-    /// use std::time::Duration;
-    /// use woodward::embed::Task;
-    ///
-    /// let dome = Task::new("dome", |task| async move {
-    ///     task.spawn(async {
-    ///         loop {
-    ///             println!("reading the rain sensor");
-    ///             tokio::time::sleep(Duration::from_secs(1)).await;
-    ///         }
-    ///     });
-    ///     task.stopped().await;
-    ///     Ok(())
-    /// });
-    /// ```
+    /// Spawns a subtask, such as a timer or the handler of a connection.
     pub fn spawn(&self, subtask: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         self.spawn_boxed(boxed(subtask))
     }
