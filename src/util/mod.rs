@@ -17,6 +17,7 @@ pub mod report;
 pub(crate) mod secrets;
 pub(crate) mod sort;
 pub(crate) mod sync;
+pub(crate) mod systemd_values;
 pub(crate) mod task;
 pub(crate) mod terminal;
 pub(crate) mod values;

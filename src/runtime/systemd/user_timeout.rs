@@ -9,8 +9,8 @@ use super::queries::{self, PlanVersion};
 use crate::plan::Plan;
 use crate::plan::outline::counted_stop;
 use crate::runtime::Handle;
-use crate::units::read::values;
 use crate::util::report::print_stderr;
+use crate::util::systemd_values;
 use crate::util::values::durations;
 
 /// The property of [`manager_unit`] that [`warning`] needs.
@@ -25,7 +25,7 @@ pub(crate) fn manager_unit() -> String {
 pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
     let text = manager.get(PROPERTY);
     let allowed =
-        values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
+        systemd_values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
     let counted = counted_stop(&plan.tree.root, &plan.workers);
     let needed = match counted.into_iter().chain(plan.tree.shutdown).min() {
         Some(time) if time <= allowed => return None,

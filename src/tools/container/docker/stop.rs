@@ -13,8 +13,8 @@ use super::state::{ContainerState, NO_ANSWER, in_time};
 use crate::os::sidecar;
 use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING};
 use crate::tools::container::{Container, RUNTIME_TIMEOUT, with_retries};
-use crate::units::read::values::span;
 use crate::util::report::Failure;
+use crate::util::systemd_values::span;
 use crate::util::values::quantities;
 
 /// Docker's own stop timeout.
