@@ -224,7 +224,7 @@ pub fn expansion(data: &[u8]) {
 
 /// Imports the XML files of an ACS deployment.
 pub fn acs_database(data: &[u8]) {
-    import::fuzz::acs_database(split_files("Managers/Manager/Manager.xml", data));
+    import::acs::fuzz::database(split_files("Managers/Manager/Manager.xml", data));
 }
 
 /// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments

@@ -21,6 +21,7 @@ const MODULES: &[&str] = &[
     "util::input",
     "util::mounts",
     "util::values",
+    "util::systemd_values",
     "plan::schedule",
     "util::diagnostic",
     "util::report",
@@ -106,8 +107,9 @@ impl Source {
     /// in `except`.
     fn product_code(&self, except: &[&str]) -> impl Iterator<Item = (usize, &str)> {
         let name = self.name();
-        let is_test =
-            ["tests", "fuzz", "benches/", "examples/"].iter().any(|part| name.contains(part));
+        let is_test = ["tests", "testing", "fuzz", "benches/", "examples/"]
+            .iter()
+            .any(|part| name.contains(part));
         let is_checked = !is_test && !except.iter().any(|start| name.starts_with(start));
 
         self.code().take_while(move |(_, line)| is_checked && *line != "mod tests {")
@@ -383,7 +385,7 @@ fn only_listed_files_open_paths_directly() {
         let is_test = below
             .with_extension("")
             .iter()
-            .any(|part| ["tests", "fuzz"].iter().any(|it| part == *it));
+            .any(|part| ["tests", "testing", "fuzz"].iter().any(|it| part == *it));
         if is_test || allowed.iter().any(|allowed| s.path.starts_with(allowed)) {
             return Vec::new();
         }

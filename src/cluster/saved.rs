@@ -210,7 +210,7 @@ fn process_identity(pid: i32) -> (i32, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::durable::tests::Fixture;
+    use crate::runtime::durable::testing::Fixture;
 
     #[tokio::test]
     async fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {

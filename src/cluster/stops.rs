@@ -88,7 +88,7 @@ impl StopsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::durable::tests::Fixture;
+    use crate::runtime::durable::testing::Fixture;
 
     #[tokio::test]
     async fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {

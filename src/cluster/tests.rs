@@ -49,7 +49,7 @@ impl Harness {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755))
             .expect("it can be made executable");
         // A file cannot be executed while any process has it open for writing.
-        crate::os::tests::wait_for_pending_execs();
+        crate::os::testing::wait_for_pending_execs();
         file.display().to_string()
     }
 

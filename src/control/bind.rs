@@ -273,7 +273,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         drop(bind(&path, None).unwrap());
-        crate::os::tests::wait_for_pending_execs();
+        crate::os::testing::wait_for_pending_execs();
         assert!(path.exists());
         let _listener = bind(&path, None).unwrap();
         UnixStream::connect(&path).unwrap();
@@ -301,7 +301,7 @@ mod tests {
         let listener = bind(&path, None).unwrap();
         assert!(matches!(check_available(&path), Err(BindError::Running { .. })));
         drop(listener);
-        crate::os::tests::wait_for_pending_execs();
+        crate::os::testing::wait_for_pending_execs();
         let stale = file_id(&path);
         check_available(&path).unwrap();
         assert_eq!(file_id(&path), stale);

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::expansion::{expand_percent, parse_assignments};
 use super::interpolation::interpolate;
-use super::{Asked, acs, dotenv, ini, supervisord, text};
-use crate::tree::fuzz::assert_is_toml;
+use super::{Asked, dotenv, ini, supervisord, text};
 use crate::tree::service::environment_file::values_of;
 use crate::util::input::limits::VALUE_SIZE;
 
@@ -98,30 +97,4 @@ pub(crate) fn assignments(text: &str) {
     let written: Vec<String> =
         pairs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
     assert_eq!(parse_assignments(&written.join(",")), Ok(pairs));
-}
-
-/// Checks that the files of an ACS deployment yield either errors or valid TOML.
-pub(crate) fn acs_database(files: Vec<(String, Vec<u8>)>) {
-    let mut input = acs::Input::default();
-    for (path, bytes) in BTreeMap::from_iter(files) {
-        let file = acs::File { path: path.clone(), shown: path.clone(), bytes };
-        match path.as_str() {
-            "project" => input.project = Some(file),
-            "definition" => input.definition = Some(file),
-            _ => input.records.push(file),
-        }
-    }
-
-    let options = acs::Options {
-        manager_host: Some("h".to_owned()),
-        hosts: vec![(None, "h".to_owned())],
-        here: "h".to_owned(),
-        ..acs::Options::default()
-    };
-    match acs::import(&input, &options) {
-        Ok(imported) => imported.trees.values().for_each(|tree| assert_is_toml(tree)),
-        Err(diagnostics) => {
-            assert!(diagnostics.iter().any(|one| one.to_string().contains("error")))
-        }
-    }
 }

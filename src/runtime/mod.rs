@@ -47,7 +47,9 @@ pub(crate) mod supervisord;
 mod surviving_containers;
 pub(crate) mod systemd;
 #[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 pub(crate) mod verdict;
 mod worker;
 

@@ -14,7 +14,7 @@ use crate::record::analysis::availability::{Replay, availability};
 use crate::record::analysis::condition::Conditions;
 use crate::record::analysis::problems::Silence;
 use crate::record::state::Moment;
-use crate::runtime::status::tests::virtual_host::{
+use crate::runtime::status::testing::{
     BROKER, DRIVER, RECORDER, SERVER, UPLOAD, VirtualHost, WRITER,
 };
 

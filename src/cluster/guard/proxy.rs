@@ -416,7 +416,7 @@ mod tests {
         newest.admit("b", 3).expect("of another group");
         assert!(open().is_err(), "it is in use");
         drop(newest);
-        crate::os::tests::wait_for_pending_execs();
+        crate::os::testing::wait_for_pending_execs();
         let mut newest = open().expect("it can be used again");
         assert!(
             newest.admit("a", 6).is_err()

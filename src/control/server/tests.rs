@@ -19,7 +19,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::view::Row;
 use crate::record::{Line, Record};
 use crate::runtime::Handle;
-use crate::runtime::tests::TestRuntime;
+use crate::runtime::testing::TestRuntime;
 use crate::util::report::Code;
 use crate::wait;
 
@@ -339,7 +339,7 @@ fn the_path_selects_the_daemon() {
     let _one = TestServer::on(&dir.path().join("one.sock"), &tree_of("one", &["a", "x"]));
     let _two = TestServer::on(&dir.path().join("two.sock"), &tree_of("two", &["a"]));
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::tests::wait_for_pending_execs();
+    crate::os::testing::wait_for_pending_execs();
     let client = Client::find(None, &host(&[dir.path()])).unwrap();
     assert_eq!(client.endpoints().len(), 2);
     let located = |asked: &str| {
@@ -374,7 +374,7 @@ fn the_same_tree_id_in_two_daemons_requires_a_socket() {
 fn without_a_daemon_the_error_lists_the_searched_directories() {
     let dir = tempfile::tempdir().unwrap();
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::tests::wait_for_pending_execs();
+    crate::os::testing::wait_for_pending_execs();
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, Code::NoDaemon);
     assert!(problem.message.contains(dir.path().to_str().unwrap()), "{}", problem.message);

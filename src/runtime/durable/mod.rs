@@ -27,7 +27,9 @@ mod files;
 mod mounts;
 mod task;
 #[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 use std::collections::BTreeMap;

@@ -12,4 +12,4 @@ pub(super) mod rows;
 mod runbooks;
 mod siblings;
 #[cfg(all(test, feature = "full"))]
-pub(crate) mod tests;
+pub(crate) mod testing;

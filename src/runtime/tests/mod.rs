@@ -2,90 +2,14 @@
 
 mod groups;
 
-use std::time::Duration;
-
-use super::embedding::task::Tasks;
-use super::faults::Faults;
-use super::hosts::groups::Groups;
-use super::recovery::applied::Applied;
-use super::{Ends, Handle, Input, KernelConfig, Who};
-use crate::os::{self, Os};
-use crate::record::events::kinds::EventKind;
-use crate::record::view::{Row, State};
-use crate::record::{Places, Record};
-use crate::tree::{self, Options};
 use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Reply, Verb};
 
-pub(crate) struct TestRuntime {
-    pub(crate) handle: Handle,
-    ended: oneshot::Receiver<Ends>,
-    _dir: tempfile::TempDir,
-}
-
-impl TestRuntime {
-    pub(crate) async fn start(text: &str) -> TestRuntime {
-        TestRuntime::without_groups(text, false).await
-    }
-
-    /// Starts a tree with a state log.
-    async fn with_state_log(text: &str) -> TestRuntime {
-        TestRuntime::without_groups(text, true).await
-    }
-
-    async fn with_groups(text: &str, groups: Groups) -> TestRuntime {
-        TestRuntime::build(text, false, groups).await
-    }
-
-    async fn without_groups(text: &str, kept: bool) -> TestRuntime {
-        TestRuntime::build(text, kept, Groups::default()).await
-    }
-
-    async fn build(text: &str, kept: bool, groups: Groups) -> TestRuntime {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("t.toml");
-        std::fs::write(&file, text).unwrap();
-        let (mut plan, _) = tree::load(&file, &Options::of_this_process()).unwrap();
-        // A keeper thread does not enforce leases.
-        plan.workers.iter_mut().for_each(|worker| worker.bound = Default::default());
-        let os = Os::connect(os::library().unwrap(), dir.path()).await.unwrap();
-        let record =
-            Record::open(Places::new(dir.path().to_owned(), None), Some(os.clone())).unwrap();
-        let kernel_config = KernelConfig {
-            faults: Faults::new(false, os.clone(), record.clone(), None),
-            os,
-            notify: None,
-            record,
-            run: kept.then(|| dir.path().to_owned()),
-            applied: Applied::default(),
-            groups,
-            tasks: Tasks::default(),
-            evict_within: Duration::from_secs(10),
-        };
-        let (handle, ended) = super::start(kernel_config, vec![plan]).await;
-        TestRuntime { handle, ended, _dir: dir }
-    }
-
-    pub(crate) async fn wait(&self, what: &str, condition: impl Fn(&Handle) -> bool) {
-        for _ in 0..6000 {
-            if condition(&self.handle) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("waited in vain for {what}: {:?}", self.handle.view());
-    }
-
-    pub(crate) fn row(&self, path: &str) -> Row {
-        self.handle.view().row(path).unwrap().clone()
-    }
-
-    pub(crate) async fn stop(self) -> Ends {
-        self.handle.shut_down(Who::default());
-        self.ended.await.unwrap()
-    }
-}
+use super::testing::{TestRuntime, is_up, kill};
+use super::{Handle, Input, Who};
+use crate::record::events::kinds::EventKind;
+use crate::record::view::{Row, State};
 
 const SLEEPERS: &str = r#"
 id = "t"
@@ -96,15 +20,6 @@ command = ["sleep", "1000"]
 id = "b"
 command = ["sleep", "1000"]
 "#;
-
-pub(crate) fn is_up(handle: &Handle) -> bool {
-    handle.view().rows().count() > 0 && handle.view().rows().all(|row| row.state == State::Up)
-}
-
-pub(crate) fn kill(pid: i32) {
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
-        .unwrap();
-}
 
 #[tokio::test]
 async fn a_worker_panic_is_recorded_and_the_service_keeps_running() {

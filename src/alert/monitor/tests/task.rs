@@ -7,7 +7,7 @@ use crate::alert::{Alerter, Settings};
 use crate::record::Who;
 use crate::record::events::kinds::EventKind;
 use crate::runtime::Handle;
-use crate::runtime::tests::{TestRuntime, is_up, kill};
+use crate::runtime::testing::{TestRuntime, is_up, kill};
 
 #[tokio::test]
 async fn a_problem_opens_although_a_survey_came_between_its_event_and_the_view() {

@@ -80,7 +80,7 @@ pub(super) fn tree_failure(end: &FactLine) -> Option<Cause> {
 }
 
 #[cfg(test)]
-mod tests {
+mod testing {
     use super::super::stated_cause;
     use super::*;
     use crate::record::events::meaning::Meaning;

@@ -178,7 +178,7 @@ mod tests {
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);
-        crate::os::tests::wait_for_pending_execs();
+        crate::os::testing::wait_for_pending_execs();
         assert_eq!(
             unix(&path).await,
             Err(NotReady::new(format!("{}: connection refused", path.display())))

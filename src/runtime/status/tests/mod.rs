@@ -1,3 +1,0 @@
-//! Fixtures that the tests of other modules use.
-
-pub(crate) mod virtual_host;
