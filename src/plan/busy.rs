@@ -6,7 +6,6 @@ use super::Probe;
 
 /// The `busy` table of a service.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Busy {
     /// The service is busy while this probe succeeds. A file only has to exist.
     pub probe: Probe,

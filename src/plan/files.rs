@@ -26,7 +26,6 @@ const LITTER: &[&str] = &[".git", ".hg", ".svn", KEPT_DIRECTORY];
 
 /// A file or directory in the key `files`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NamedPath {
     /// The absolute path, with its symbolic links.
     pub path: PathBuf,

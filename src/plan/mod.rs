@@ -521,7 +521,6 @@ pub enum Resource {
 
 /// A command that collects evidence from a hung service before it is stopped or killed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BeforeKill {
     /// The program and its arguments.
     pub command: Vec<String>,
@@ -531,7 +530,6 @@ pub struct BeforeKill {
 
 /// The console of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Console {
     /// The keys that are typed to stop the service, which are `stop.input` in a tree file.
     pub stop_input: Option<String>,

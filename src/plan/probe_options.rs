@@ -9,7 +9,6 @@ use crate::util::secrets::is_secret_header;
 
 /// Further settings of a service's readiness probe and health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeOptions {
     /// The HTTP options of the readiness probe.
     pub ready: HttpOptions,
@@ -50,7 +49,6 @@ pub(crate) struct MemoryMark {
 
 /// The request headers and the TLS settings of an `http` probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HttpOptions {
     /// The request headers, as names and values.
     pub headers: Vec<(String, String)>,

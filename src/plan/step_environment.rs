@@ -15,7 +15,6 @@ pub(crate) type Pairs = Vec<(String, String)>;
 
 /// The sources of a service's variables. A later source overrides an earlier one.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct StepEnvironment {
     pub(crate) sources: Vec<Source>,
 }

@@ -48,7 +48,6 @@ pub(crate) const EVENT_TYPES: &str = "EVENT PROCESS_STATE PROCESS_STATE_STARTING
 /// The properties of a process of a `supervisord.conf` for which a tree file has no keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Program {
     pub(crate) name: String,
     pub(crate) group: String,
@@ -274,7 +273,6 @@ pub(crate) enum Level {
 /// The socket of `[unix_http_server]`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Socket {
     pub(crate) file: PathBuf,
     pub(crate) mode: u32,

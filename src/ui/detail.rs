@@ -195,6 +195,15 @@ mod tests {
 
     const NOW: u64 = 1_795_230_800_000;
 
+    fn check_results() -> Health {
+        let text = "tcp 127.0.0.1:3210: connection refused".to_owned();
+        let mut health = Health::default();
+        health.good = 5;
+        health.asked = 7;
+        health.last_failure = Some(Failure::new(format::rfc3339(NOW - 1000), text));
+        health
+    }
+
     fn manager_details() -> Shown {
         let line = |seq, text: &str| Line {
             seq,
@@ -233,18 +242,7 @@ mod tests {
                 dropped_lines: 0,
                 status_text: None,
                 manual: false,
-                health: Some(
-                    Health {
-                        good: 5,
-                        asked: 7,
-                        last_failure: Some(Failure {
-                            at: format::rfc3339(NOW - 1000),
-                            text: "tcp 127.0.0.1:3210: connection refused".to_owned(),
-                        }),
-                        ..Health::default()
-                    }
-                    .into(),
-                ),
+                health: Some(check_results().into()),
             })],
             description: Some("The ACS manager".to_owned()),
             command: ["maciManagerJ", "-n", "a b"].map(str::to_owned).to_vec(),

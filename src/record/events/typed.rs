@@ -242,7 +242,6 @@ pub(crate) enum StartFailure {
 
 /// Why the program of a service could not be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProgramError {
     NotFound,
     NotExecutable,
@@ -289,6 +288,20 @@ pub(crate) enum RevisionState {
     Superseded,
     /// It never took effect.
     Refused,
+}
+
+impl RevisionState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            RevisionState::Preparing => "preparing",
+            RevisionState::Switching => "switching",
+            RevisionState::Live => "live",
+            RevisionState::Replaced => "replaced",
+            RevisionState::Failed => "failed",
+            RevisionState::Superseded => "superseded",
+            RevisionState::Refused => "refused",
+        }
+    }
 }
 
 /// What has created a revision.

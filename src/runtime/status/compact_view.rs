@@ -45,8 +45,7 @@ pub(in crate::runtime) enum CompactRow {
 }
 
 /// The unused default limit of a service, which most rows of a large tree have.
-pub(in crate::runtime) const USUAL_LIMIT: Limit =
-    Limit { used: 0, intensity: 5, period: 600, exhausted: Some(Exhausted::Park) };
+pub(in crate::runtime) const USUAL_LIMIT: Limit = Limit::new(0, 5, 600, Some(Exhausted::Park));
 
 /// A row whose other fields all have their default values.
 #[derive(Clone)]
@@ -418,11 +417,13 @@ mod tests {
                 let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
                 let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
                 let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
+                let mut health = Health::default();
+                health.waits_for = other(checks_wait_for);
                 CompactRow::Full(Arc::new(samples::typed(Row {
                     kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
                     waits_for: other(waits_for),
-                    health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
+                    health: Some(health.into()),
                     ..plain(path, state).expand().to_row()
                 })))
             };

@@ -146,11 +146,8 @@ impl Annotations {
         let is_listening =
             state == State::Up && running.pid.is_none() && worker.is_some_and(|it| it.plan.lazy);
 
-        let limit = budget.map(|budget| Limit {
-            used: row.used,
-            intensity: budget.intensity,
-            period: budget.period,
-            exhausted: Some(exhausted(budget.exhausted)),
+        let limit = budget.map(|budget| {
+            Limit::new(row.used, budget.intensity, budget.period, Some(exhausted(budget.exhausted)))
         });
 
         if let Some(worker) = worker

@@ -25,20 +25,13 @@ pub(crate) fn warning(rendering: &Rendering, options: &Options) -> Option<Diagno
         })?;
 
     let program = options.program.display();
-    Some(Diagnostic {
-        severity: Severity::Warning,
-        message: format!(
-            "{} will fail with status 203: it runs {program} as {user}, who has no access to {}",
-            unit.name,
-            closed.display()
-        ),
-        place: None,
-        excerpt: None,
-        hint: Some(
-            "copy woodward to /usr/local/bin, and add --program /usr/local/bin/woodward".to_owned(),
-        ),
-        allowed: None,
-    })
+    let message = format!(
+        "{} will fail with status 203: it runs {program} as {user}, who has no access to {}",
+        unit.name,
+        closed.display()
+    );
+    let hint = "copy woodward to /usr/local/bin, and add --program /usr/local/bin/woodward";
+    Some(Diagnostic::new(Severity::Warning, message).with_hint(hint.to_owned()))
 }
 
 /// Returns whether a command of the unit executes `program` without the prefix for root.

@@ -57,7 +57,7 @@ fn example_rows() -> Vec<Row> {
         service("acs/notify", State::Up, 4230, DAYS),
         Row {
             restarts: 2,
-            limit: Some(Limit { used: 2, intensity: 5, period: 60, exhausted: None }),
+            limit: Some(Limit::new(2, 5, 60, None)),
             ..supervisor("acs/logging", "rest_for_one", DAYS)
         },
         Row {
@@ -77,11 +77,11 @@ fn example_rows() -> Vec<Row> {
             ..service("acs/manager", State::Starting, 91_310, 2)
         },
         Row {
-            held: Some(Held {
-                by: "ana".to_owned(),
-                text: text("mirror is being moved"),
-                until: Some("2026-11-21T04:00:00.000Z".to_owned()),
-            }),
+            held: Some(Held::new(
+                "ana",
+                text("mirror is being moved"),
+                Some("2026-11-21T04:00:00.000Z".to_owned()),
+            )),
             ..supervisor("acs/containers", "one_for_one", 25 * 60)
         },
         Row {
@@ -323,7 +323,7 @@ fn each_state_has_a_one_clause_reason() {
         Row { status_text: Some("serving".to_owned()), ..service("t/a", State::Up, 1, 2) },
         "\"serving\"",
     );
-    let held = Held { by: "ana".to_owned(), text: None, until: Some(format::rfc3339(NOW)) };
+    let held = Held::new("ana", None, Some(format::rfc3339(NOW)));
     check(Row { held: Some(held), ..service("t/a", State::Up, 1, 2) }, "held by ana until 04:13");
 }
 

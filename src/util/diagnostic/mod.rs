@@ -64,6 +64,14 @@ impl Diagnostic {
         Diagnostic { severity, message, place: None, excerpt: None, hint: None, allowed: None }
     }
 
+    pub(crate) fn with_place(
+        self,
+        place: Option<Place>,
+        excerpt: Option<(String, u32)>,
+    ) -> Diagnostic {
+        Diagnostic { place, excerpt, ..self }
+    }
+
     /// Sets the hint.
     pub(crate) fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
         self.hint = Some(hint.into());

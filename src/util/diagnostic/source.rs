@@ -108,6 +108,12 @@ pub struct Place {
     pub column: u32,
 }
 
+impl Place {
+    pub(crate) fn new(file: String, line: u32, column: u32) -> Place {
+        Place { file, line, column }
+    }
+}
+
 impl Sources {
     /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash
     /// on every host.

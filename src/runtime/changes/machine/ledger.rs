@@ -9,20 +9,6 @@ pub(crate) use crate::record::events::typed::{RevisionCause as Cause, RevisionSt
 /// How many of the revisions that took effect are kept.
 pub(super) const KEPT: usize = 20;
 
-impl Stage {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Stage::Preparing => "preparing",
-            Stage::Switching => "switching",
-            Stage::Live => "live",
-            Stage::Replaced => "replaced",
-            Stage::Failed => "failed",
-            Stage::Superseded => "superseded",
-            Stage::Refused => "refused",
-        }
-    }
-}
-
 /// Why a change did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

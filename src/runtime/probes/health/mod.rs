@@ -733,7 +733,7 @@ impl Watched {
     }
 
     fn set_last_failure(&mut self, why: &str) {
-        let failure = Failure { at: rfc3339(clock::wall()), text: why.to_owned() };
+        let failure = Failure::new(rfc3339(clock::wall()), why.to_owned());
         self.health_record.change(|health| health.last_failure = Some(failure));
     }
 }

@@ -59,9 +59,12 @@ type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
 pub(crate) fn failing_checks(status: &str) -> Option<view::Health> {
     let text = status.strip_prefix(FAILING_PREFIX)?;
     let why = text.rsplit_once(SINCE).map_or(text, |(why, _)| why);
-    let failure = view::Failure { at: String::new(), text: why.to_owned() };
+    let failure = view::Failure::new(String::new(), why.to_owned());
 
-    Some(view::Health { asked: 1, last_failure: Some(failure), ..view::Health::default() })
+    let mut health = view::Health::default();
+    health.asked = 1;
+    health.last_failure = Some(failure);
+    Some(health)
 }
 
 /// Returns when the checks of a service with this status text began to fail.

@@ -87,7 +87,7 @@ pub fn heard(
         }
 
         let of_unit = unit.loaded.files.first().map(|file| (file.clone(), 1));
-        let place = of_file.or(of_unit).map(|(file, line)| Place { file, line, column: 1 });
+        let place = of_file.or(of_unit).map(|(file, line)| Place::new(file, line, 1));
         let text = place.as_ref().and_then(|place| {
             let lines = unit.loaded.assignments.iter().filter(|a| a.file.name == place.file);
             lines
@@ -101,14 +101,10 @@ pub fn heard(
         });
 
         let message = line.message.trim_end_matches('.').to_owned();
-        let diagnostic = Diagnostic {
-            severity: Severity::Warning,
-            message,
-            place,
-            excerpt,
-            hint: Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()),
-            allowed: None,
-        };
+        let mut diagnostic = Diagnostic::new(Severity::Warning, message).with_place(place, excerpt);
+        if !pitfall.remedy.is_empty() {
+            diagnostic.hint(pitfall.remedy);
+        }
         let finding = Finding { pitfall, unit: name.clone(), said: diagnostic };
         known.extend(subjects(&finding));
         added.push(finding);
