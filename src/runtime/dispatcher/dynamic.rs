@@ -18,7 +18,7 @@ use crate::runtime::InstanceError;
 use crate::runtime::embedding::branch::Definition;
 use crate::runtime::embedding::dynamic::{Addition, FinalRun, NewChild, Progress};
 use crate::runtime::status::annotations::Annotations;
-use crate::tree;
+use crate::plan::instantiate;
 use crate::util::sort::StableSort;
 
 #[derive(Default)]
@@ -125,7 +125,7 @@ impl Dispatcher {
                     .ok_or("it has no `template` to create instances from")?;
                 let key = self.table.add_instance(
                     template,
-                    tree::instantiate(&plan, &arguments)?,
+                    instantiate(&plan, &arguments)?,
                     arguments,
                 );
                 Ok((Verb::StartInstance { key }, Prepared::Instance(key)))

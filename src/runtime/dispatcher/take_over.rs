@@ -31,7 +31,7 @@ use crate::runtime::embedding::task::panic_message;
 use crate::runtime::probes::health::HealthMonitor;
 use crate::runtime::recovery::state_log::{KeptStops, RestoredState, StopSent};
 use crate::runtime::worker::{Adoption, WorkerState};
-use crate::tree;
+use crate::plan::instantiate;
 use crate::util::sort::CollectMap;
 use crate::util::task::spawn;
 
@@ -156,7 +156,7 @@ impl Dispatcher {
     ) -> Result<Option<Key>, String> {
         let pool = path.rsplit_once('/').map_or("", |(pool, _)| pool);
         let (template, plan) = self.table.template(pool).ok_or("its template no longer exists")?;
-        let plan = tree::instantiate(&plan, arguments)?;
+        let plan = instantiate(&plan, arguments)?;
         Ok(self.table.add_instance(template, plan, arguments.to_vec()))
     }
 
