@@ -96,8 +96,11 @@ fn obstacle(row: &ChildState) -> Option<Cause> {
 #[test]
 fn the_text_of_a_busy_and_outdated_service_is_rendered_from_its_record() {
     let reason = "exit 1; busy, delaying a restart until 04:00:00 at the latest; restart pending";
-    let mut child =
-        typed(Row { state: State::Up, reason: Some(reason.to_owned()), ..crate::record::view::blank("t/a") });
+    let mut child = typed(Row {
+        state: State::Up,
+        reason: Some(reason.to_owned()),
+        ..crate::record::view::blank("t/a")
+    });
     assert!(child.is_busy && child.is_outdated);
     assert_eq!(child.cause(), Some(&Cause::Exited { code: 1 }));
 

@@ -13,12 +13,12 @@ use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb};
 
 use super::{Dispatcher, ReplyChannel};
+use crate::plan::instantiate;
 use crate::record::events::fact::FactLine;
 use crate::runtime::InstanceError;
 use crate::runtime::embedding::branch::Definition;
 use crate::runtime::embedding::dynamic::{Addition, FinalRun, NewChild, Progress};
 use crate::runtime::status::annotations::Annotations;
-use crate::plan::instantiate;
 use crate::util::sort::StableSort;
 
 #[derive(Default)]
@@ -123,11 +123,8 @@ impl Dispatcher {
                     .table
                     .template(supervisor)
                     .ok_or("it has no `template` to create instances from")?;
-                let key = self.table.add_instance(
-                    template,
-                    instantiate(&plan, &arguments)?,
-                    arguments,
-                );
+                let key =
+                    self.table.add_instance(template, instantiate(&plan, &arguments)?, arguments);
                 Ok((Verb::StartInstance { key }, Prepared::Instance(key)))
             }
         }

@@ -25,13 +25,13 @@ use super::Dispatcher;
 use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
 use crate::plan::ChildPath;
 use crate::plan::KillMode;
+use crate::plan::instantiate;
 use crate::record::events::kinds::EventKind;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::embedding::task::panic_message;
 use crate::runtime::probes::health::HealthMonitor;
 use crate::runtime::recovery::state_log::{KeptStops, RestoredState, StopSent};
 use crate::runtime::worker::{Adoption, WorkerState};
-use crate::plan::instantiate;
 use crate::util::sort::CollectMap;
 use crate::util::task::spawn;
 

@@ -583,8 +583,7 @@ mod tests {
 
     #[test]
     fn targets_are_running_services_with_their_restart_budgets() {
-        let limit =
-            |intensity| Some(view::Limit::new(0, intensity, 60, None));
+        let limit = |intensity| Some(view::Limit::new(0, intensity, 60, None));
         let row = |path: &str, intensity: Option<u32>, state| ChildState {
             state,
             pid: Some(7),
