@@ -320,7 +320,7 @@ fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     };
     let starting = act("start").spawn().expect("it starts");
     // The pause must outlast the time after which the agent gives up on an absent daemon.
-    let source = include_str!("../../src/tools/pacemaker/agent.rs");
+    let source = include_str!("../../src/commands/pacemaker/agent.rs");
     let (_, rest) = source
         .split_once("MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(")
         .expect("the limit");

@@ -10,7 +10,7 @@ mod hints;
 mod import;
 mod import_lines;
 mod import_reports;
-#[path = "../../src/tree/keys/mod.rs"]
+#[path = "../../src/model/tree/keys/mod.rs"]
 #[allow(
     dead_code,
     unused_imports,

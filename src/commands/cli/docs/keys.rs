@@ -108,7 +108,7 @@ pub(in crate::cli) fn explain(name: &str) -> Option<String> {
 
 /// Returns the glossary's entry for a term, such as `parked`.
 pub(in crate::cli) fn define(term: &str) -> Option<String> {
-    include_str!("../../../docs/concepts/glossary.md").lines().find_map(|line| {
+    include_str!("../../../../docs/concepts/glossary.md").lines().find_map(|line| {
         let (link, meaning) = line.strip_prefix("| [")?.strip_suffix(" |")?.split_once(" | ")?;
         let (terms, _) = link.split_once("](")?;
         terms

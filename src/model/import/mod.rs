@@ -13,10 +13,13 @@
 //! file are reported together, and any error means that no tree is produced.
 
 #[cfg(feature = "full")]
+#[path = "../../formats/acs/mod.rs"]
 pub mod acs;
 #[cfg(feature = "full")]
+#[path = "../../formats/compose/mod.rs"]
 pub mod compose;
 #[cfg(feature = "full")]
+#[path = "../../formats/crontab/mod.rs"]
 pub(crate) mod crontab;
 pub(crate) mod direct;
 mod dotenv;

@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn the_manual_states_every_limit_with_its_value() {
-        let page = include_str!("../../../docs/reference/limits.md");
+        let page = include_str!("../../../../docs/reference/limits.md");
         let input = [
             FILE_SIZE,
             TOTAL_FILE_SIZE,
@@ -199,7 +199,7 @@ mod tests {
             assert!(page.contains(&row), "docs/reference/limits.md lacks the row {row}");
         }
 
-        let page = include_str!("../../../docs/reference/storage-failures.md");
+        let page = include_str!("../../../../docs/reference/storage-failures.md");
         for timeout in [crate::util::input::READ_TIMEOUT, crate::util::input::hang::CHECK_TIMEOUT] {
             assert!(page.contains(&format!("waits up to {} s", timeout.as_secs())), "{timeout:?}");
         }
