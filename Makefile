@@ -191,7 +191,7 @@ aarch64-check:
 	$(MAKE) packages ARCH=aarch64
 	tests/install/aarch64 $(PACKAGES) $(BUILT)/small/aarch64/woodward
 
-# The small build is a static, position-independent init for containers; see src/cli/small.rs. The linker packs its relocations.
+# The small build is a static, position-independent init for containers; see src/commands/cli/small.rs. The linker packs its relocations.
 # On x86_64 the linker is lld, which also merges identical functions.
 HOST := $(shell rustc -vV | sed -n 's/^host: //p')
 comma := ,
@@ -298,7 +298,7 @@ lint-scripts:
 # Checks the crates as a registry would receive and document them.
 lint-crates:
 	RUSTDOCFLAGS="-D warnings" cargo doc --profile $(LINT_PROFILE) --quiet --workspace --no-deps
-	cargo package --quiet --workspace --no-verify --allow-dirty
+	cargo package --quiet --workspace --allow-dirty
 
 needs:
 	tests/needs
@@ -321,7 +321,7 @@ QUICK_TESTS = cli:: config:: supervision:: recovery:: tidy::
 SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: recovery::keeper_kills:: upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children cli::verdicts::every_route restart_loop::minutes::
 check: lint-rust
-	cargo test --quiet --lib --test rules --test oracle -- --test-threads=$(TEST_THREADS)
+	cargo test --quiet --workspace --lib --test rules --test oracle -- --test-threads=$(TEST_THREADS)
 	cargo test --quiet --test main -- --test-threads=8 $(QUICK_TESTS) $(SLOW_TESTS:%=--skip %)
 
 COUNT ?= 2000

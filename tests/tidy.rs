@@ -5,72 +5,12 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/`. Each may use only those before it. A submodule that is listed has its own
-/// place in the order. `commit`, `engine`, `keeper` and `capi` are crates of their own.
-const MODULES: &[&str] = &[
-    "commit",
-    "util::version",
-    "engine",
-    "keeper",
-    "util::sync",
-    "util::sort",
-    "util::task",
-    "util::hash",
-    "util::atomic_file",
-    "util::secrets",
-    "util::input",
-    "util::mounts",
-    "util::values",
-    "util::systemd_values",
-    "plan::schedule",
-    "util::diagnostic",
-    "util::report",
-    "tree::keys",
-    "plan",
-    "safe_path",
-    "tree",
-    "units",
-    "import",
-    "import::acs",
-    "settings",
-    "os",
-    "net",
-    "cluster::store",
-    "record",
-    "record::log_search",
-    "runtime",
-    "alert",
-    "cluster",
-    "control",
-    "control::hosts",
-    "ui",
-    "embed",
-    "web",
-    "cluster::audit",
-    "cluster::guard",
-    "daemon",
-    "tools::operations",
-    "tools::pacemaker",
-    "tools::mount",
-    "tools::systemd",
-    "tools::container",
-    "tools::chaos",
-    "tools::simulate",
-    "cli",
-    "capi",
-];
-
 struct Source {
     path: PathBuf,
     text: String,
 }
 
 impl Source {
-    fn module(&self) -> Option<&'static str> {
-        let below = self.path.strip_prefix(root().join("src")).expect("only files of src are read");
-        module_of(&below.to_str()?.replace('/', "::"))
-    }
-
     /// Returns the lines without their comments, numbered from 1.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
@@ -101,6 +41,11 @@ impl Source {
             .ok()
             .and_then(Path::to_str)
             .expect("it is a file of src")
+    }
+
+    /// Returns whether the file is in one of these folders of `src`.
+    fn is_in(&self, folders: &[&str]) -> bool {
+        folders.iter().any(|folder| Path::new(self.name()).starts_with(folder))
     }
 
     /// Like [`Source::code`], but without tests and fuzz targets, and without the files and folders
@@ -188,7 +133,7 @@ fn the_engine_has_no_clock_and_no_unsafe() {
         let aside = |c: std::path::Component| {
             ["tests", "examples", "benches"].iter().any(|d| c.as_os_str() == *d)
         };
-        if s.module() != Some("engine") || s.path.components().any(aside) {
+        if !s.is_in(&["engine"]) || s.path.components().any(aside) {
             return Vec::new();
         }
         let outside = [
@@ -219,8 +164,7 @@ fn the_engine_has_no_clock_and_no_unsafe() {
 fn only_child_path_splits_the_path_of_a_child() {
     check(|s| {
         // The other crates cannot use the type.
-        if matches!(s.module(), Some("engine" | "keeper")) || s.path.ends_with("plan/child_path.rs")
-        {
+        if s.is_in(&["engine", "keeper"]) || s.path.ends_with("model/plan/child_path.rs") {
             return Vec::new();
         }
         let splits = [
@@ -241,13 +185,14 @@ fn the_keeper_depends_only_on_libc() {
 
 #[test]
 fn unsafe_code_is_only_in_keeper_os_and_capi() {
-    check(|s| match s.module() {
-        Some("keeper" | "os" | "capi") => Vec::new(),
-        _ => s
-            .code()
+    check(|s| {
+        if s.is_in(&["keeper", "host/os", "capi"]) {
+            return Vec::new();
+        }
+        s.code()
             .filter(|(_, line)| line.contains("unsafe "))
             .map(|(n, _)| (n, "unsafe code outside keeper, os and capi".into()))
-            .collect(),
+            .collect()
     });
 }
 
@@ -270,61 +215,45 @@ fn every_unsafe_block_has_a_safety_comment() {
 }
 
 #[test]
-fn a_module_uses_only_the_modules_before_it() {
-    check(|s| {
-        // In the other crates, `crate` does not mean woodward. Their manifests are checked instead.
-        let Some(own) =
-            s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi"))
-        else {
-            return Vec::new();
-        };
-        let position = |module: &str| MODULES.iter().position(|listed| *listed == module);
-        s.unwrapped_code()
-            .into_iter()
-            .flat_map(|(n, line)| {
-                used_paths(&line)
-                    .into_iter()
-                    .filter_map(|path| module_of(&path))
-                    .filter(move |used| position(used) > position(own))
-                    .map(move |used| (n, format!("{own} must not use {used}")))
-            })
-            .collect()
-    });
+fn only_the_commands_depend_on_the_formats() {
+    for folder in [".", "src/model", "src/host", "src/runtime", "src/server", "src/capi"] {
+        let manifest = manifest(&format!("{folder}/Cargo.toml"));
+        assert!(!dependencies(&manifest).contains(&"woodward-formats"), "{folder}");
+    }
 }
 
 #[test]
-fn the_rule_for_modules_sees_a_wrapped_import() {
-    let text = "use crate::{\n    cli,\n    plan::Plan,\n};\nfn f() {}\n".to_owned();
-    let lines = Source { path: PathBuf::new(), text }.unwrapped_code();
-    let used: Vec<_> = used_paths(&lines[0].1).iter().filter_map(|path| module_of(path)).collect();
-    assert_eq!((used, lines.len()), (vec!["cli", "plan"], 2));
-}
-
-/// Returns what follows each `crate::` in `line`, once for each name in braces.
-fn used_paths(line: &str) -> Vec<String> {
-    line.split("crate::")
-        .skip(1)
-        .flat_map(|rest| match rest.split_once('{') {
-            Some((parent, names)) if parent.is_empty() || parent.ends_with("::") => {
-                let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-                names.map(|name| format!("{parent}{name}")).collect()
-            }
-            _ => vec![rest.to_owned()],
-        })
-        .collect()
-}
-
-/// Returns the innermost entry of [`MODULES`] that `path` starts with. `lib.rs` also exports some
-/// of them by their last name.
-fn module_of(path: &str) -> Option<&'static str> {
-    let starts_with = |module: &str| {
-        path.strip_prefix(module)
-            .is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
+fn only_the_program_depends_on_the_commands() {
+    let manifest = manifest("Cargo.toml");
+    let features = manifest["features"].as_table().expect("there are features");
+    let enables_commands = |list: &toml::Value| {
+        let list = list.to_string();
+        list.contains("dep:woodward-commands") || list.contains("woodward-commands/")
     };
-    let modules = || MODULES.iter().copied();
-    modules().filter(|module| starts_with(module)).max_by_key(|module| module.len()).or_else(|| {
-        modules().find(|module| module.split_once("::").is_some_and(|(_, name)| starts_with(name)))
-    })
+
+    let enabling: Vec<&String> =
+        features.iter().filter(|(_, list)| enables_commands(list)).map(|(name, _)| name).collect();
+    assert_eq!(enabling, ["program"]);
+}
+
+/// The default target would begin with the name of an inner crate, and so change what the journal
+/// and users' filters see.
+#[test]
+fn calls_of_tracing_name_their_target() {
+    check(|s| {
+        if s.is_in(&["embed"]) {
+            return Vec::new();
+        }
+        let levels = ["error", "warn", "info", "debug", "trace"];
+        let calls = levels.map(|level| format!("tracing::{level}!("));
+        let starts = calls.iter().flat_map(|call| s.text.match_indices(call.as_str()));
+        starts
+            .filter(|(at, call)| {
+                !s.text[at + call.len()..].trim_start().starts_with("target: \"woodward::")
+            })
+            .map(|(at, _)| (s.text[..=at].lines().count(), "the call has no target".into()))
+            .collect()
+    });
 }
 
 #[test]
@@ -408,14 +337,17 @@ fn only_listed_files_open_paths_directly() {
 fn only_procfs_reads_proc() {
     // The modules before `os` cannot use it, and the constructor of a host must not allocate.
     let except = [
-        "os/procfs.rs",
-        "os/keeper/hosted.rs",
+        "host/os/procfs.rs",
+        "host/os/keeper/hosted.rs",
         "keeper/",
-        "util/",
-        "plan/",
-        "safe_path/",
-        "tree/",
-        "import/",
+        "model/util/",
+        "model/plan/",
+        "model/safe_path/",
+        "model/tree/",
+        "model/import/",
+        "formats/acs/",
+        "formats/compose/",
+        "formats/crontab/",
     ];
     let reads = |line: &str| {
         let calls = ["fs::read", "File::open(", "metadata(", "read_link("];
@@ -440,10 +372,10 @@ fn receivers<'a>(line: &'a str, call: &'a str) -> impl Iterator<Item = &'a str> 
 fn only_the_codec_knows_the_fields_of_events() {
     // The journal gets every field under its name.
     let except = [
-        "record/events/codec.rs",
-        "record/events/codec/sentences.rs",
-        "record/events/fact.rs",
-        "record/destinations/journal.rs",
+        "host/record/events/codec.rs",
+        "host/record/events/codec/sentences.rs",
+        "host/record/events/fact.rs",
+        "host/record/destinations/journal.rs",
     ];
     // These are not events, but have methods of the same names.
     let others = ["params", "invocation", "unit", "state"];
@@ -471,7 +403,7 @@ fn only_the_codec_knows_the_fields_of_events() {
 #[test]
 fn commands_take_their_routes_from_the_client() {
     check(|s| {
-        let servers = ["control/", "web/", "tools/systemd/installed/server.rs"];
+        let servers = ["server/control/", "commands/web/", "commands/systemd/installed/server.rs"];
         let lines = s.product_code(&servers).filter(|(_, line)| line.contains("\"/v1"));
         lines.map(|(n, _)| (n, "use a type of control/api/requests".into())).collect()
     });
@@ -481,23 +413,26 @@ fn commands_take_their_routes_from_the_client() {
 fn no_code_reads_our_own_messages() {
     let except = [
         // These read what other releases have stored.
-        "record/events/codec/sentences.rs",
-        "record/state/cause_text.rs",
-        "cluster/store/codec.rs",
-        "cluster/guard/preamble.rs",
+        "host/record/events/codec/sentences.rs",
+        "host/record/state/cause_text.rs",
+        "server/cluster/store/codec.rs",
+        "server/cluster/guard/preamble.rs",
         // This reads command lines.
-        "units/native/spelled.rs",
+        "formats/units/native/spelled.rs",
         // These read the messages of other programs, or files that others have written.
-        "alert/smtp.rs",
-        "alert/webhook/mod.rs",
-        "util/diagnostic/mod.rs",
-        "cluster/store/etcd/",
-        "tools/container/",
-        "tools/mount.rs",
-        "tools/operations/diagnosis.rs",
-        "tree/syntax/layers.rs",
-        "import/",
-        "units/read/",
+        "server/alert/smtp.rs",
+        "server/alert/webhook/mod.rs",
+        "model/util/diagnostic/mod.rs",
+        "server/cluster/store/etcd/",
+        "commands/container/",
+        "commands/mount.rs",
+        "commands/operations/diagnosis.rs",
+        "model/tree/syntax/layers.rs",
+        "model/import/",
+        "formats/acs/",
+        "formats/compose/",
+        "formats/crontab/",
+        "formats/units/read/",
     ];
     let messages = ["error", "message", "hint", "reason", "answer", "why", "words"];
     let openings = ["cannot ", "hint: ", "note: ", "warning: "];
@@ -523,7 +458,7 @@ fn no_code_reads_our_own_messages() {
 /// Each of these calls would compile another copy of several kilobytes of generic code.
 #[test]
 fn sorts_and_tasks_use_the_shared_copies() {
-    let except = ["engine/", "keeper/", "capi/", "util/sort.rs", "util/task.rs"];
+    let except = ["engine/", "keeper/", "capi/", "model/util/sort.rs", "model/util/task.rs"];
     let calls = [".sort(", ".sort_by", ".sort_unstable", "tokio::spawn(", "tokio::task::spawn"];
 
     check(|s| {

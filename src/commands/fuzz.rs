@@ -6,50 +6,53 @@
 //! connect to. The checks that need private items are in the `fuzz` module of the parser's own
 //! module. The keeper's crate has its own entry points.
 
+use woodward_formats::units::Release;
+use woodward_formats::units::read::{self, Entry, SearchPath, UnitGraph};
+use woodward_formats::{acs, compose, crontab, units};
+use woodward_host::{os, record};
 use woodward_keeper::wire::{MESSAGE, Message, Records};
-
-use crate::cluster::store::codec::{self, Prefix};
-use crate::plan::{command_line, schedule};
-use crate::units::Release;
-use crate::units::read::{self, Entry, SearchPath, UnitGraph};
-use crate::util::{fstab, mounts, terminal, values};
-use crate::{alert, control, import, os, record, runtime, tree, units};
+use woodward_model::plan::{command_line, schedule};
+use woodward_model::util::{fstab, mounts, terminal, values};
+use woodward_model::{import, tree};
+use woodward_runtime as runtime;
+use woodward_server::cluster::store::codec::{self, Prefix};
+use woodward_server::{alert, control};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
-pub fn tree_expression(data: &[u8]) {
+pub(crate) fn tree_expression(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     tree::fuzz::expression(&text);
     tree::fuzz::variables(&text);
 }
 
 /// Parses an environment file as woodward does, and as each importer does.
-pub fn environment_file(data: &[u8]) {
+pub(crate) fn environment_file(data: &[u8]) {
     tree::fuzz::environment_file(data);
     import::fuzz::environment_file(data);
 
     let text = String::from_utf8_lossy(data);
-    import::crontab::fuzz::environment_file(&text);
+    crontab::fuzz::environment_file(&text);
     read::import::fuzz::environment_file(&text);
 }
 
 /// Parses a `supervisord.conf` and converts it to a tree.
-pub fn ini(data: &[u8]) {
+pub(crate) fn ini(data: &[u8]) {
     import::fuzz::ini(data);
 }
 
 /// Parses a crontab and converts it to a tree.
-pub fn crontab(data: &[u8]) {
-    import::crontab::fuzz::crontab(data);
+pub(crate) fn crontab(data: &[u8]) {
+    crontab::fuzz::crontab(data);
 }
 
 /// Reads the copy of the applied configuration, and removes its trees.
-pub fn applied_copy(data: &[u8]) {
+pub(crate) fn applied_copy(data: &[u8]) {
     runtime::recovery::applied::fuzz::applied_copy(data);
 }
 
 /// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of
 /// the daemon.
-pub fn revisions(data: &[u8]) {
+pub(crate) fn revisions(data: &[u8]) {
     runtime::changes::fuzz(data);
 }
 
@@ -69,7 +72,7 @@ fn split_files(first: &str, data: &[u8]) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Loads, lints and imports unit files. A line `## NAME -> TARGET` is a link.
-pub fn unit_file(data: &[u8]) {
+pub(crate) fn unit_file(data: &[u8]) {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
     for (name, text) in split_files("a.service", data) {
@@ -99,7 +102,7 @@ pub fn unit_file(data: &[u8]) {
 }
 
 /// Parses a calendar expression and computes due times. A second line gives the time to start from.
-pub fn calendar(data: &[u8]) {
+pub(crate) fn calendar(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (expression, after) = text.split_once('\n').unwrap_or((&text, ""));
     for rendered in
@@ -111,7 +114,7 @@ pub fn calendar(data: &[u8]) {
 
 /// Parses the input as fstab and as the kernel's mount table. Mount points must survive a round
 /// trip.
-pub fn mount_table(data: &[u8]) {
+pub(crate) fn mount_table(data: &[u8]) {
     let listed = fstab::parse(data).into_iter().map(|point| point.path);
     for path in listed.chain(mounts::parse(data).into_iter().map(|mount| mount.point)) {
         let bytes = path.as_os_str().as_encoded_bytes();
@@ -122,23 +125,23 @@ pub fn mount_table(data: &[u8]) {
 }
 
 /// Parses an sd_notify message.
-pub fn notify(data: &[u8]) {
+pub(crate) fn notify(data: &[u8]) {
     os::channels::notify::fuzz::message(&String::from_utf8_lossy(data));
 }
 
 /// Reads the reply to a `corbaloc` probe, and parses the input as a reference.
-pub fn giop_reply(data: &[u8]) {
+pub(crate) fn giop_reply(data: &[u8]) {
     runtime::probes::readiness::fuzz::giop_reply(data);
 }
 
 /// Reads the response to an `http` probe, and resolves its redirect.
-pub fn http_reply(data: &[u8]) {
+pub(crate) fn http_reply(data: &[u8]) {
     runtime::probes::readiness::fuzz::http_reply(data);
 }
 
 /// Decodes a message as requests to the keeper and as its reports. Each record must survive a round
 /// trip.
-pub fn keeper_wire(data: &[u8]) {
+pub(crate) fn keeper_wire(data: &[u8]) {
     let data = &data[..data.len().min(MESSAGE)];
     let (Ok(mut orders), Ok(mut reports)) = (Records::of(data), Records::of(data)) else { return };
     let mut message = Message::default();
@@ -158,14 +161,14 @@ pub fn keeper_wire(data: &[u8]) {
 }
 
 /// Decodes a datagram that arrives at the failsafe port.
-pub fn failsafe_message(data: &[u8]) {
-    crate::cluster::failsafe::fuzz(data);
+pub(crate) fn failsafe_message(data: &[u8]) {
+    woodward_server::cluster::failsafe::fuzz(data);
 }
 
 /// Reads the input as a state log, as a history, and as the keys and values of a cluster.
 ///
 /// The fuzzer cannot guess checksums, so each line is also framed as one record.
-pub fn stored_state(data: &[u8]) {
+pub(crate) fn stored_state(data: &[u8]) {
     let lines: Vec<&[u8]> = data.split(|byte| *byte == b'\n').collect();
     runtime::fuzz_state_log(data, &lines);
     record::fuzz::history(&lines);
@@ -180,12 +183,12 @@ pub fn stored_state(data: &[u8]) {
 }
 
 /// Reads the stored problems and silences, and continues with them.
-pub fn stored_alerts(data: &[u8]) {
+pub(crate) fn stored_alerts(data: &[u8]) {
     alert::monitor::fuzz::stored_alerts(data);
 }
 
 /// Reads a cause that an early release has stored as a sentence.
-pub fn older_row(data: &[u8]) {
+pub(crate) fn older_row(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     text.lines().for_each(record::state::fuzz::cause);
     record::state::fuzz::comment(&text);
@@ -193,7 +196,7 @@ pub fn older_row(data: &[u8]) {
 
 /// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control
 /// sequences.
-pub fn log_record(data: &[u8]) {
+pub(crate) fn log_record(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     record::log_search::fuzz::journal_record(data);
     record::log_search::fuzz::detached_line(&text);
@@ -205,17 +208,17 @@ pub fn log_record(data: &[u8]) {
 }
 
 /// Reads a request to supervisord's XML-RPC interface, or a response from it.
-pub fn xml_rpc(data: &[u8]) {
+pub(crate) fn xml_rpc(data: &[u8]) {
     control::rpc::fuzz::message(data);
 }
 
 /// Reads the standard output of one of supervisord's event listeners.
-pub fn event_listener(data: &[u8]) {
+pub(crate) fn event_listener(data: &[u8]) {
     runtime::fuzz_event_listener(data);
 }
 
 /// Expands a value of a `supervisord.conf` and of a Compose file.
-pub fn expansion(data: &[u8]) {
+pub(crate) fn expansion(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     import::fuzz::percent_expansion(&text);
     import::fuzz::dollar_expansion(&text);
@@ -223,13 +226,13 @@ pub fn expansion(data: &[u8]) {
 }
 
 /// Imports the XML files of an ACS deployment.
-pub fn acs_database(data: &[u8]) {
-    import::acs::fuzz::database(split_files("Managers/Manager/Manager.xml", data));
+pub(crate) fn acs_database(data: &[u8]) {
+    acs::fuzz::database(split_files("Managers/Manager/Manager.xml", data));
 }
 
 /// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments
 /// for a shell and into a unit, and reads them back.
-pub fn command(data: &[u8]) {
+pub(crate) fn command(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     match command_line::split(&text) {
         Ok(arguments) => {
@@ -238,8 +241,7 @@ pub fn command(data: &[u8]) {
         Err(error) => assert!(text.get(error.range).is_some()),
     }
 
-    let split_for_compose =
-        |text: &str| import::compose::words::split(text).map(|(words, _)| words);
+    let split_for_compose = |text: &str| compose::words::split(text).map(|(words, _)| words);
     for words in [command_line::split_plain(&text), split_for_compose(&text)].into_iter().flatten()
     {
         let quoted = values::shell_quote(&words);
@@ -251,14 +253,14 @@ pub fn command(data: &[u8]) {
 }
 
 /// Reads the options of `units admit`, and the restart budget that it stores.
-pub fn admission(data: &[u8]) {
+pub(crate) fn admission(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     units::fuzz::admission_options(&text);
     units::fuzz::restart_budget(&text);
 }
 
 /// Parses a duration, a timestamp, a size, a signal and the other single values.
-pub fn quantity(data: &[u8]) {
+pub(crate) fn quantity(data: &[u8]) {
     values::fuzz::value(&String::from_utf8_lossy(data));
 }
 
@@ -302,9 +304,9 @@ mod tests {
     /// The seeds include the inputs of past findings.
     #[test]
     fn every_fuzz_target_accepts_its_seeds() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz");
         let is_ours = |target: &Path| {
-            fs::read_to_string(target).unwrap().contains("woodward::internal::fuzz::")
+            fs::read_to_string(target).unwrap().contains("woodward_commands::fuzz::")
         };
         let targets =
             fs::read_dir(root.join("targets")).unwrap().map(|entry| entry.unwrap().path());

@@ -14,18 +14,17 @@ use std::time::Duration;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::io::Interest;
 use tokio::time::{Instant, sleep};
-
-use crate::os::own_process::run_state::watch_mount_table;
-use crate::os::process::busy_disks;
-use crate::os::sidecar::Manager;
-use crate::plan::mounts::mountable_line;
-use crate::plan::mounts::proxy::{BUSY_TIMEOUT_VARIABLE, UnmountError};
-use crate::plan::programs::DEFAULT_PATH;
-use crate::safe_path::{self, NewDirectories};
-use crate::util::block_devices;
-use crate::util::fstab::{self, MountPoint};
-use crate::util::mounts::{self, Mount};
-use crate::util::report::print_stderr;
+use woodward_host::os::own_process::run_state::watch_mount_table;
+use woodward_host::os::process::busy_disks;
+use woodward_host::os::sidecar::Manager;
+use woodward_model::plan::mounts::mountable_line;
+use woodward_model::plan::mounts::proxy::{BUSY_TIMEOUT_VARIABLE, UnmountError};
+use woodward_model::plan::programs::DEFAULT_PATH;
+use woodward_model::safe_path::{self, NewDirectories};
+use woodward_model::util::block_devices;
+use woodward_model::util::fstab::{self, MountPoint};
+use woodward_model::util::mounts::{self, Mount};
+use woodward_model::util::report::print_stderr;
 
 /// How often an unmount is tried after any error. Linux takes a moment to dissolve the mount
 /// namespace of a sandbox.

@@ -14,12 +14,12 @@ use ractor::{
     SupervisionEvent,
 };
 use tokio::sync::mpsc;
+use woodward_model::util::task::spawn;
 
 use super::child::{Child, Routine};
 use super::linked::{Links, Tracked};
 use super::mailbox::Mailbox;
 use super::{ActorHandle, Context, Outcome, Task};
-use crate::util::task::spawn;
 
 /// How long `pre_start` and `post_start` may take by default.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::spec::{Children, Kind, Supervisor};
+use woodward_model::plan::{Check, Health, Plan, Probe, WorkerPlan};
+use woodward_runtime::embedding::task::{CHECK_PREFIX, CheckFn};
 
 use super::BuildError;
-use crate::plan::{Check, Health, Plan, Probe, WorkerPlan};
-use crate::runtime::embedding::task::{CHECK_PREFIX, CheckFn};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -315,7 +315,7 @@ impl<T: Debug> Debug for CheckSpec<T> {
 /// assert_eq!(woodward::embed::error_chain(&error), "cannot slew: the serial line is gone");
 /// ```
 pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    crate::runtime::embedding::task::error_chain(error)
+    woodward_runtime::embedding::task::error_chain(error)
 }
 
 #[cfg(test)]

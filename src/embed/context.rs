@@ -6,9 +6,9 @@ use std::io;
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
+use woodward_runtime::embedding::task;
 
 use super::Control;
-use crate::runtime::embedding::task;
 
 /// The handle that a task receives at each start. The task uses it to learn when to stop, and to
 /// report its readiness, liveness and status.

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use woodward_host::os::channels::notify;
+use woodward_host::os::keeper::last_stop;
+use woodward_host::os::own_process::run_state;
+use woodward_host::os::{self, clock, procfs};
+use woodward_model::safe_path;
+use woodward_model::util::atomic_file;
+use woodward_model::util::task::spawn;
 
 use super::RunOptions;
-use crate::os::channels::notify;
-use crate::os::keeper::last_stop;
-use crate::os::own_process::run_state;
-use crate::os::{self, clock, procfs};
-use crate::safe_path;
-use crate::util::atomic_file;
-use crate::util::task::spawn;
 
 const TEMPORARY_PREFIX: &str = "woodward-";
 const OWNER_FILE: &str = "owner.json";

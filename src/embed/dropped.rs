@@ -6,9 +6,9 @@
 use std::sync::Mutex;
 
 use tokio::sync::watch;
+use woodward_model::util::sync::Locked;
 
 use super::events::supervision_ended;
-use crate::util::sync::Locked;
 
 /// The ID of each dropped tree, with the channel that closes when its thread has exited.
 static DROPPED: Mutex<Vec<(String, watch::Receiver<()>)>> = Mutex::new(Vec::new());

@@ -6,6 +6,13 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 use woodward_engine::spec::Restart;
+use woodward_host::record::format::{leaf, span};
+use woodward_host::record::state::Cause;
+use woodward_model::util::task::boxed;
+use woodward_runtime::InstanceError;
+use woodward_runtime::embedding::dynamic::{AddedChild, FinalRun, NewChild, RunResult};
+use woodward_runtime::embedding::task::Tasks;
+use woodward_runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
 
 use super::check::require_registered;
 use super::control::requester;
@@ -15,13 +22,6 @@ use super::last_output::with_output;
 use super::stops::{Role, StopFailure, failure_of_exit};
 use super::work::note_error;
 use super::{AnyChild, BuildError, Control, Event, Refused, RefusedKind, Reply, child};
-use crate::record::format::{leaf, span};
-use crate::record::state::Cause;
-use crate::runtime::InstanceError;
-use crate::runtime::embedding::dynamic::{AddedChild, FinalRun, NewChild, RunResult};
-use crate::runtime::embedding::task::Tasks;
-use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
-use crate::util::task::boxed;
 
 /// A child that [`Control::spawn_child`] or [`Control::spawn_instance`] has started.
 ///

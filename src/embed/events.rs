@@ -8,13 +8,13 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::{oneshot, watch};
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level};
+use woodward_host::os::own_process::library_thread::spawn_library_thread;
+use woodward_host::record::events::kinds::{EventKind, Weight};
+use woodward_host::record::{self, Record};
 
 use super::Event;
 use super::last_output::with_output;
 use super::stops::{StopFailure, failure_of_exit};
-use crate::os::own_process::library_thread::spawn_library_thread;
-use crate::record::events::kinds::{EventKind, Weight};
-use crate::record::{self, Record};
 
 /// The `tracing` target of events.
 const TARGET: &str = "woodward::events";

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use woodward_engine::spec::{self, Children};
+use woodward_model::plan::{ChildPath, Plan, Probe, WorkerPlan};
+use woodward_model::tree::{self, Diagnostic, Options};
+use woodward_runtime::embedding::task::{Body, Tasks};
 
 use super::BuildError;
-use crate::plan::{ChildPath, Plan, Probe, WorkerPlan};
-use crate::runtime::embedding::task::{Body, Tasks};
-use crate::tree::{self, Diagnostic, Options};
 
 /// The error for a tree file that is unreadable or invalid. It is displayed like the output of
 /// `woodward check`, with the location of each problem.

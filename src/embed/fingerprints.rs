@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::plan::container::OWN;
-use crate::plan::scheduling::Scheduling;
-use crate::plan::{Identity, Plan, WorkerPlan};
-use crate::runtime::recovery::applied::Applied;
-use crate::util::atomic_file;
-use crate::util::sort::CollectMap;
+use woodward_model::plan::container::OWN;
+use woodward_model::plan::scheduling::Scheduling;
+use woodward_model::plan::{Identity, Plan, WorkerPlan};
+use woodward_model::util::atomic_file;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::recovery::applied::Applied;
 
 const FILE: &str = "services.json";
 
@@ -27,7 +27,7 @@ pub(super) struct Fingerprints {
 /// Finds the services whose definition differs from `plan`. Their old fingerprints stay on disk
 /// until [`Fingerprints::write`], because this program may exit before it has restarted them.
 pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Fingerprints)> {
-    let own: HashSet<(String, String)> = crate::os::own_environment().collect();
+    let own: HashSet<(String, String)> = woodward_host::os::own_environment().collect();
     let services = plan.workers.iter().filter(|worker| !worker.task);
     let wanted: BTreeMap<String, String> = services
         .clone()
@@ -123,10 +123,11 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::plan::external::External;
+    use woodward_model::plan::scheduling::{CpuScheduling, IoScheduling};
+    use woodward_model::plan::{Resource, Stdin};
+
     use super::*;
-    use crate::plan::external::External;
-    use crate::plan::scheduling::{CpuScheduling, IoScheduling};
-    use crate::plan::{Resource, Stdin};
 
     #[test]
     fn a_service_without_newer_keys_keeps_its_released_fingerprint() {

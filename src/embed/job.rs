@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
+use woodward_model::util::sync::Locked;
 
 use super::stops::Role;
 use super::work::note_error;
 use super::{ChildError, Context, Control, Refused, Restart, Task, error_chain};
-use crate::util::sync::Locked;
 
 type JobOutcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 

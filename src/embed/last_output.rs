@@ -3,11 +3,12 @@
 
 use std::fmt::Display;
 
+use woodward_host::record::Line;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::printable;
+use woodward_runtime::verdict::Unmet;
+
 use super::{Control, Event};
-use crate::record::Line;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::printable;
-use crate::runtime::verdict::Unmet;
 
 /// Returns the description of a failure, followed by these lines of output. The result is one line.
 pub(super) fn with_output(failure: impl Display, lines: &[Line]) -> String {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_model::util::sync::Locked;
 
 use super::error_chain;
 use super::mailbox::Mailbox;
-use crate::os::clock;
-use crate::util::sync::Locked;
 
 /// ractor does not reveal whether a handler has stopped its own actor. It handles that stop before
 /// anything else, so an exit that begins within this time after the handler has returned was caused

@@ -13,9 +13,9 @@ use std::marker::PhantomData;
 use std::sync::Mutex;
 
 use ractor::{ActorProcessingErr, ActorRef, ActorRuntime, Message};
+use woodward_model::util::sync::Locked;
 
 use super::{Context, Outcome};
-use crate::util::sync::Locked;
 
 /// The state of one run's mailbox, which the actor and its task share.
 pub(super) struct Mailbox<M> {

@@ -218,9 +218,10 @@ use std::fmt;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 
-pub use crate::plan::Probe;
-pub use crate::record::view::State;
-pub use crate::runtime::embedding::task::Outcome;
+pub use woodward_host::record::view::State;
+pub use woodward_model::plan::Probe;
+pub use woodward_runtime::embedding::task::Outcome;
+
 pub use actor_handle::ActorHandle;
 pub use check::check;
 pub use child::{Child, Service, Supervisor, Task};
@@ -252,6 +253,17 @@ pub mod details {
     //! A program rarely names the types for checks. It passes the result of
     //! [`check()`](super::check()) or a [`Probe`](super::Probe), which convert into them.
 
+    pub use woodward_host::record::events::fact::FactLine as Event;
+    pub use woodward_host::record::view::{
+        Exhausted as LimitPolicy, Failure as CheckFailure, Health as CheckResults, HealthRecord,
+        Held, Kind, Limit, Row, View,
+    };
+    pub use woodward_model::plan::{
+        Check, Health, Identity, KillMode, Output, Resource, Resources, Sandbox, Stop, WorkerPlan,
+    };
+    pub use woodward_model::util::diagnostic::{Diagnostic, Place, Severity};
+    pub use woodward_server::control::BindError;
+
     pub use super::actor_handle::ActorError;
     pub use super::check::error_chain;
     pub use super::check::{Checks, Condition, OwnCheck};
@@ -265,16 +277,6 @@ pub mod details {
     pub use super::refused::{Refused, RefusedKind};
     pub use super::running::{Lost, StartError};
     pub use super::stops::{FailedStop, StopFailure};
-    pub use crate::control::BindError;
-    pub use crate::plan::{
-        Check, Health, Identity, KillMode, Output, Resource, Resources, Sandbox, Stop, WorkerPlan,
-    };
-    pub use crate::record::events::fact::FactLine as Event;
-    pub use crate::record::view::{
-        Exhausted as LimitPolicy, Failure as CheckFailure, Health as CheckResults, HealthRecord,
-        Held, Kind, Limit, Row, View,
-    };
-    pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
     pub use woodward_engine::effect::TreeEnd;
     pub use woodward_engine::spec::{AutoShutdown, Exhausted, InitialStart, Order};
     pub use woodward_engine::{Exit, Reason};
@@ -282,8 +284,8 @@ pub mod details {
     pub use woodward_engine::{Reply, Verb};
 }
 
-use crate::plan::Plan;
-use crate::runtime::embedding::task::{Body, Tasks};
+use woodward_model::plan::Plan;
+use woodward_runtime::embedding::task::{Body, Tasks};
 
 /// Configures and starts a supervision tree.
 ///
@@ -612,7 +614,7 @@ impl Builder {
         E: fmt::Display,
     {
         self.tasks.add_check(
-            &format!("{}{name}", crate::runtime::embedding::task::CHECK_PREFIX),
+            &format!("{}{name}", woodward_runtime::embedding::task::CHECK_PREFIX),
             check::box_check(ask),
         );
         self

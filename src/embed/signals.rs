@@ -11,17 +11,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::os::own_process::library_thread::spawn_library_thread;
+use woodward_host::os::own_process::stop_signals::{self, StopSignal, StopSignals};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+use woodward_runtime::embedding::task::block_on;
 
 use super::end::warn;
 use super::events::supervision_ended;
 use super::{Control, StartError};
-use crate::os::clock;
-use crate::os::own_process::library_thread::spawn_library_thread;
-use crate::os::own_process::stop_signals::{self, StopSignal, StopSignals};
-use crate::runtime::embedding::task::block_on;
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// How long a program has to exit by itself once it has no tree left.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,16 +7,16 @@ use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 use woodward_engine::{Exit, Reason};
+use woodward_host::record::Observer;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::Cause;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sync::Locked;
+use woodward_runtime::embedding::dynamic::AddedChild;
+use woodward_runtime::embedding::task::Tasks;
 
 use super::{Control, Event, last_output};
-use crate::plan::ChildPath;
-use crate::record::Observer;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::is_within;
-use crate::record::state::Cause;
-use crate::runtime::embedding::dynamic::AddedChild;
-use crate::runtime::embedding::task::Tasks;
-use crate::util::sync::Locked;
 
 /// The most failures that are kept. Children that are added at run time may have ever new IDs.
 const MAX_FAILURES: usize = 1000;
@@ -331,7 +331,7 @@ pub(super) fn failure_of_exit(event: &Event) -> Option<StopFailure> {
     match end.reason? {
         Reason::Killed => Some(StopFailure::Killed),
         Reason::Crash => Some(StopFailure::Crashed(
-            end.error.map(str::to_owned).or(end.exit.map(crate::record::format::exit))?,
+            end.error.map(str::to_owned).or(end.exit.map(woodward_host::record::format::exit))?,
         )),
         _ => None,
     }

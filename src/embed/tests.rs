@@ -448,7 +448,9 @@ async fn the_program_supplies_the_tasks_and_checks_of_a_tree_file() {
     .unwrap();
     let error = Builder::read(file.path()).map(drop).unwrap_err().to_string();
     assert!(error.contains("site/a: `user` does not apply to a task"), "{error}");
-    let outside = crate::tree::load(file.path(), &crate::tree::Options::default()).unwrap_err();
+    let outside =
+        woodward_model::tree::load(file.path(), &woodward_model::tree::Options::default())
+            .unwrap_err();
     assert!(outside[0].message.contains("only a program that embeds this tree"), "{outside:?}");
 }
 

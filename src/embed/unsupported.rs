@@ -1,8 +1,9 @@
 //! Refuses the parts of a tree file that only the `woodward` program can run.
 
+use woodward_model::plan::Plan;
+use woodward_model::plan::container::{self, OWN};
+
 use super::BuildError;
-use crate::plan::Plan;
-use crate::plan::container::{self, OWN};
 
 /// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container,
 /// unit or mount. Their wrappers are commands of the `woodward` program, so starting one would run
@@ -23,7 +24,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
             [own, verb, ..] if own == OWN && verb == container::VERB => {
                 return refuse(&worker.path, "a container");
             }
-            [own, verb, ..] if own == OWN && verb == crate::tree::service::unit::VERB => {
+            [own, verb, ..] if own == OWN && verb == woodward_model::tree::service::unit::VERB => {
                 return refuse(&worker.path, "a systemd unit");
             }
             _ => {}

@@ -11,10 +11,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
+use woodward_model::util::sync::Locked;
+use woodward_runtime::embedding::task::causes;
+
 use super::job::JobError;
 use super::{ActorError, ChildError, Control, Outcome, Refused};
-use crate::runtime::embedding::task::causes;
-use crate::util::sync::Locked;
 
 /// The most errors that are remembered. Work may retry its calls throughout a stop.
 const MAX_INTERRUPTIONS: usize = 64;

@@ -15,11 +15,11 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep_until, timeout};
+use woodward_host::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
+use woodward_host::record::format;
+use woodward_model::plan::KillMode;
+use woodward_model::util::secrets::collection::hide_output;
 
-use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
-use crate::plan::KillMode;
-use crate::record::format;
-use crate::util::secrets::collection::hide_output;
 use woodward_engine::Exit;
 
 /// How many bytes from the end of a command's output are kept.
@@ -40,7 +40,7 @@ pub(crate) fn to_engine_exit(status: ExitStatus) -> Exit {
 
 /// The result of a command that has exited.
 #[derive(Debug)]
-pub(crate) struct Completed {
+pub struct Completed {
     pub status: ExitStatus,
     /// The end of its standard output and standard error, interleaved.
     pub output: String,
@@ -48,7 +48,7 @@ pub(crate) struct Completed {
 
 impl Completed {
     /// Returns the exit status and the last line of output, such as `exit 1: no such file`.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let how = format::exit(to_engine_exit(self.status));
         match self.output.lines().rev().map(str::trim).find(|line| !line.is_empty()) {
             Some(line) => {
@@ -63,7 +63,7 @@ impl Completed {
 
 /// Runs commands in sequence, each with the timeout `within`. Stops at the first failure, and
 /// returns that command and the reason.
-pub(crate) async fn run_all(
+pub async fn run_all(
     os: &Os,
     name: &str,
     commands: &[Vec<String>],
@@ -75,7 +75,7 @@ pub(crate) async fn run_all(
             Ok(ended) => ended.describe(),
             Err(why) => why,
         };
-        return Err((crate::util::secrets::hide_arguments(&[], command).join(" "), why));
+        return Err((woodward_model::util::secrets::hide_arguments(&[], command).join(" "), why));
     }
     Ok(())
 }
@@ -85,7 +85,7 @@ pub(crate) async fn run_all(
 ///
 /// `name` must start with `+`, which no child's path does, and must be unique among the commands
 /// that run at the same time.
-pub(crate) async fn run(
+pub async fn run(
     os: &Os,
     name: &str,
     command: &[String],
@@ -96,7 +96,7 @@ pub(crate) async fn run(
 }
 
 /// Runs a command like [`run`] does, with additional environment variables.
-pub(crate) async fn run_with(
+pub async fn run_with(
     os: &Os,
     name: &str,
     command: &[String],
@@ -111,13 +111,13 @@ pub(crate) async fn run_with(
 /// Runs a command like [`run`] does, but returns the processes that it leaves behind instead of
 /// killing them. A timeout still kills all of them.
 #[cfg(feature = "full")]
-pub(crate) async fn run_sparing(
+pub async fn run_sparing(
     os: &Os,
     name: &str,
     command: &[String],
     input: &[u8],
     within: Duration,
-) -> Result<(Completed, Option<crate::os::Leftovers>), String> {
+) -> Result<(Completed, Option<woodward_host::os::Leftovers>), String> {
     let (program, input) = with_input(name, command, input)?;
     let before = os.children_before();
     let mut running = Running::start(os, program, Vec::new(), vec![input], KillMode::Process)?;
@@ -128,9 +128,9 @@ pub(crate) async fn run_sparing(
 
     // A process that writes to a closed pipe would get SIGPIPE.
     let mut output = running.output;
-    crate::util::task::spawn(
-        async move { while let Ok(1..) = output.read(&mut [0; 512]).await {} },
-    );
+    woodward_model::util::task::spawn(async move {
+        while let Ok(1..) = output.read(&mut [0; 512]).await {}
+    });
     Ok((ended?, leftovers))
 }
 
@@ -157,7 +157,7 @@ fn with_input(
 }
 
 /// Runs a program like [`run`] does, with additional variables and descriptors.
-pub(crate) async fn run_program(
+pub async fn run_program(
     os: &Os,
     program: Program,
     additions: Vec<(&'static str, String)>,

@@ -26,21 +26,20 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
-
-use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
-use crate::record::Record;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed;
-use crate::record::format::span;
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::util::atomic_file;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use woodward_host::os::{Members, Os, Role, Scope, SpawnError, clock};
+use woodward_host::record::Record;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed;
+use woodward_host::record::format::span;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_model::util::atomic_file;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 /// The maximum duration of a fault.
-pub const LONGEST: Duration = Duration::from_secs(60);
+pub(crate) const LONGEST: Duration = Duration::from_secs(60);
 /// A fault that waits for the next start is dropped if there is none within this time.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The pause between two bursts of a flood.

@@ -24,39 +24,61 @@
 //! | `surviving_containers` | Finds out which Docker containers have outlived their services. |
 //! | `systemd` | Records which unit runs a tree, orders its stop, and keeps systemd from restarting it after a shutdown. |
 //!
-//! Other modules reach all of this through a [`Handle`]. Changes, revisions, saved decisions and
+//! Other crates reach all of this through a [`Handle`]. Changes, revisions, saved decisions and
 //! supervisord's groups have types of their own, which its methods `changes`, `revisions`, `saver`
 //! and `program_groups` return.
+//!
+//! This crate may use `woodward-host` and the crates below it. Start reading at `dispatcher`.
+//!
+//! The crate is internal to woodward, and any release may change it.
+
+#![allow(missing_docs, reason = "most items are public only for the other crates of woodward")]
+// These macros panic when the write fails, for example on a full disk.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+// A build without some feature leaves out the only users of much shared code.
+#![cfg_attr(
+    not(all(
+        feature = "program",
+        feature = "full",
+        feature = "tls",
+        feature = "web",
+        feature = "config"
+    )),
+    allow(dead_code, unused_imports)
+)]
 
 mod access;
 pub mod apply;
-pub(crate) mod changes;
-pub(crate) mod command;
+pub mod changes;
+pub mod command;
 mod dispatcher;
-pub(crate) mod durable;
-pub(crate) mod embedding;
+pub mod durable;
+pub mod embedding;
 pub mod faults;
-pub(crate) mod hosts;
-pub(crate) mod jobs;
-pub(crate) mod plans;
-pub(crate) mod probes;
-pub(crate) mod recovery;
-pub(crate) mod saved;
-pub(crate) mod status;
-pub(crate) mod supervisord;
-mod surviving_containers;
-pub(crate) mod systemd;
+pub mod hosts;
+pub mod jobs;
+pub mod plans;
+pub mod probes;
+pub mod recovery;
 #[cfg(test)]
-pub(crate) mod testing;
+#[path = "../../tests/support/reset_at_start.rs"]
+mod reset_at_start;
+pub mod saved;
+pub mod status;
+pub mod supervisord;
+mod surviving_containers;
+pub mod systemd;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
-pub(crate) mod verdict;
+pub mod verdict;
 mod worker;
 
-#[cfg(any(test, fuzzing))]
-pub(crate) use recovery::state_log::fuzz::state_log as fuzz_state_log;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) use supervisord::fuzz::event_listener as fuzz_event_listener;
+#[cfg(any(test, feature = "testing"))]
+pub use recovery::state_log::fuzz::state_log as fuzz_state_log;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub use supervisord::fuzz::event_listener as fuzz_event_listener;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,26 +88,26 @@ use arc_swap::ArcSwap;
 use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Reply, Time, Verb};
+use woodward_host::os::cgroups::pressure::Memory;
+use woodward_host::os::channels::notify::NotifyServer;
+use woodward_host::os::{Os, clock};
+use woodward_host::record::Record;
+pub use woodward_host::record::Who;
+use woodward_host::record::view::View;
+use woodward_model::plan::Plan;
+use woodward_model::util::task::spawn;
 
-use crate::os::cgroups::pressure::Memory;
-use crate::os::channels::notify::NotifyServer;
-use crate::os::{Os, clock};
-use crate::plan::Plan;
-use crate::record::Record;
-pub use crate::record::Who;
-use crate::record::view::View;
-use crate::util::task::spawn;
-pub(crate) use access::console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
-pub(crate) use access::operator::ClientTerminal;
-pub(crate) use dispatcher::impact::Impact;
+pub use access::console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
+pub use access::operator::ClientTerminal;
+pub use dispatcher::impact::Impact;
 use dispatcher::inbox::{Inbox, Input};
 use embedding::task::Tasks;
 use faults::Faults;
 use hosts::groups::Groups;
 use plans::running_plan::RunningPlan;
 use recovery::applied::Applied;
-pub(crate) use status::compact_view::CompactView;
-pub(crate) use worker::{Execution, Streams};
+pub use status::compact_view::CompactView;
+pub use worker::{Execution, Streams};
 
 /// A handle through which the rest of the program talks to the dispatcher. It is cheap to clone.
 #[derive(Clone)]
@@ -109,7 +131,7 @@ pub struct Handle {
     /// What this host wants from the service directory.
     directory: tokio::sync::watch::Sender<hosts::directory::Wanted>,
     /// The operations that busy services delay, and the latest ones that they have delayed.
-    waits: tokio::sync::watch::Sender<Vec<crate::record::waits::OpenWait>>,
+    waits: tokio::sync::watch::Sender<Vec<woodward_host::record::waits::OpenWait>>,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
     deadlines: Arc<dispatcher::deadlines::Deadlines>,
@@ -214,7 +236,7 @@ pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::
 
 /// Like [`start`], with the decisions that operators have saved. `node` is this host's name in the
 /// service directory, if it uses one.
-pub(crate) async fn start_with_saved(
+pub async fn start_with_saved(
     mut config: KernelConfig,
     plans: Vec<Plan>,
     saved: saved::Saved,
@@ -236,9 +258,9 @@ pub(crate) async fn start_with_saved(
 
 #[cfg(feature = "full")]
 type ConditionByPath =
-    std::collections::HashMap<String, crate::record::analysis::condition::Condition>;
+    std::collections::HashMap<String, woodward_host::record::analysis::condition::Condition>;
 #[cfg(feature = "full")]
-type RootByPath = std::collections::HashMap<String, crate::record::state::RootCause>;
+type RootByPath = std::collections::HashMap<String, woodward_host::record::state::RootCause>;
 
 impl Handle {
     /// Returns the latest published view as `embed` shows it, without waiting. Its timestamps are
@@ -256,28 +278,33 @@ impl Handle {
 
     /// Returns the current conditions of all trees.
     #[cfg(feature = "full")]
-    pub(crate) fn conditions(&self) -> crate::record::analysis::condition::Conditions {
-        crate::record::analysis::condition::Conditions::compute(
+    pub fn conditions(&self) -> woodward_host::record::analysis::condition::Conditions {
+        woodward_host::record::analysis::condition::Conditions::compute(
             self.view.load().rows(),
-            crate::record::state::Moment::now(),
+            woodward_host::record::state::Moment::now(),
         )
     }
 
     /// Returns the current faults, the conditions of the `wanted` paths, and the root causes of
     /// those that are down on purpose or held. Returns `None` before the first view.
     #[cfg(feature = "full")]
-    pub(crate) fn faults_and_conditions(
+    pub fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, RootByPath)>
-    {
-        use crate::record::analysis::condition::{Condition, Conditions};
+    ) -> Option<(
+        Vec<woodward_host::record::analysis::condition::RowFault>,
+        ConditionByPath,
+        RootByPath,
+    )> {
+        use woodward_host::record::analysis::condition::{Condition, Conditions};
         let view = self.view.load_full();
         if view.version == 0 {
             return None;
         }
-        let (conditions, faults) =
-            Conditions::with_faults(view.rows_to_survey(), crate::record::state::Moment::now());
+        let (conditions, faults) = Conditions::with_faults(
+            view.rows_to_survey(),
+            woodward_host::record::state::Moment::now(),
+        );
 
         let with_condition = |path: &str| {
             let condition =
@@ -298,7 +325,7 @@ impl Handle {
 
     /// Returns whether the daemon stops its trees in order to exit.
     #[cfg(feature = "full")]
-    pub(crate) fn is_shutting_down(&self) -> bool {
+    pub fn is_shutting_down(&self) -> bool {
         self.publication.is_shutting_down.load(std::sync::atomic::Ordering::Relaxed)
     }
 
@@ -311,7 +338,7 @@ impl Handle {
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is
     /// starting or stopping.
-    pub(crate) fn service_counts(&self) -> (usize, usize, bool) {
+    pub fn service_counts(&self) -> (usize, usize, bool) {
         self.view.load().count()
     }
 
@@ -337,7 +364,7 @@ impl Handle {
     }
 
     /// Waits until the published view has a version other than `version`.
-    pub(crate) async fn wait_for_new_view(&self, version: u64) {
+    pub async fn wait_for_new_view(&self, version: u64) {
         loop {
             let next = self.publication.next();
             if self.view.load().version != version {
@@ -348,13 +375,13 @@ impl Handle {
     }
 
     /// Returns whether events have been recorded that the view does not reflect yet.
-    pub(crate) fn is_view_behind(&self) -> bool {
+    pub fn is_view_behind(&self) -> bool {
         self.publication.is_behind()
     }
 
     /// Waits until the view reflects all events recorded so far. Events are sent at once, but the
     /// view can lag by a few milliseconds.
-    pub(crate) async fn wait_until_view_is_current(&self) {
+    pub async fn wait_until_view_is_current(&self) {
         let next = self.publication.next();
         if self.is_view_behind() {
             // The timeout is needed because a dispatcher that has exited publishes nothing.
@@ -394,7 +421,12 @@ impl Handle {
 
     /// Returns the current resource usage of a generation. `pid` is its main process.
     #[cfg(feature = "full")]
-    pub fn usage(&self, path: &str, generation: u64, pid: i32) -> crate::os::cgroups::usage::Usage {
+    pub fn usage(
+        &self,
+        path: &str,
+        generation: u64,
+        pid: i32,
+    ) -> woodward_host::os::cgroups::usage::Usage {
         self.os.usage(path, generation, pid)
     }
 
@@ -422,13 +454,13 @@ impl Handle {
     }
 
     /// Returns how many of the stop signals so far stand for a command.
-    pub(crate) fn own_stop_signals(&self) -> usize {
+    pub fn own_stop_signals(&self) -> usize {
         self.own_stop_signals.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Starts a tree again if it was taken over during or after its stop. A stop that has begun is
     /// finished first, because its services have already been signalled.
-    pub(crate) fn start_after_stop(&self, tree: &str) {
+    pub fn start_after_stop(&self, tree: &str) {
         self.inbox.post(Input::StartAfterStop { tree: tree.into() });
     }
 
@@ -438,12 +470,12 @@ impl Handle {
     }
 
     /// Makes all further requests fail with [`Closed`].
-    pub(crate) fn refuse_requests(&self) {
+    pub fn refuse_requests(&self) {
         self.inbox.close();
     }
 
     /// Ends supervision without stopping anything. The requests in progress fail too.
-    pub(crate) fn stop_dispatcher(&self) {
+    pub fn stop_dispatcher(&self) {
         self.inbox.stop_dispatcher();
         self.inbox.close();
     }
@@ -459,7 +491,7 @@ impl Handle {
     }
 
     /// Returns the writer of everything that must survive a reboot.
-    pub(crate) fn durable(&self) -> &durable::Durable {
+    pub fn durable(&self) -> &durable::Durable {
         &self.durable
     }
 
@@ -469,30 +501,31 @@ impl Handle {
     }
 
     /// Returns the running plans without their workers and without the children of their roots.
-    pub(crate) fn plan_headers(&self) -> Vec<Arc<Plan>> {
+    pub fn plan_headers(&self) -> Vec<Arc<Plan>> {
         self.plans.load().iter().map(|plan| plan.header()).collect()
     }
 
     /// Returns the interface that saves and removes stops and variables.
-    pub(crate) fn saver(&self) -> &saved::Saver {
+    pub fn saver(&self) -> &saved::Saver {
         &self.saver
     }
 
     /// Returns the file and the variables of each running tree.
     #[cfg(feature = "full")]
-    pub(crate) fn sources(&self) -> Vec<recovery::applied::Source> {
+    pub fn sources(&self) -> Vec<recovery::applied::Source> {
         self.applied.load().sources().to_vec()
     }
 
     /// Returns the plan of the tree that contains `path`.
-    pub(crate) fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
+    pub fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
-        let plan = plans.iter().find(|plan| crate::record::format::is_within(path, plan.id()))?;
+        let plan =
+            plans.iter().find(|plan| woodward_host::record::format::is_within(path, plan.id()))?;
         Some(Arc::new(plan.to_plan()))
     }
 
     /// Returns the paths of all planned workers.
-    pub(crate) fn planned_paths(&self) -> Vec<Arc<str>> {
+    pub fn planned_paths(&self) -> Vec<Arc<str>> {
         let plans = self.plans.load();
         plans.iter().flat_map(|plan| &plan.workers).map(|worker| worker.path.clone()).collect()
     }

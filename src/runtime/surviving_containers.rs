@@ -6,9 +6,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use woodward_host::os::process::started_containers::StartedContainer;
+use woodward_host::os::{ExitStatus, Program};
+
 use super::{Handle, command};
-use crate::os::process::started_containers::StartedContainer;
-use crate::os::{ExitStatus, Program};
 
 /// How long the engine may take for one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -16,7 +17,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 impl Handle {
     /// Returns those of the recorded `containers` that may still be running, and deletes the
     /// records of the others.
-    pub(crate) async fn surviving_containers(
+    pub async fn surviving_containers(
         &self,
         containers: Vec<StartedContainer>,
     ) -> Vec<StartedContainer> {

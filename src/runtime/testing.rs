@@ -4,34 +4,34 @@
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use woodward_host::os::{self, Os};
+use woodward_host::record::view::{Row, State};
+use woodward_host::record::{Places, Record};
+use woodward_model::tree::{self, Options};
 
 use super::embedding::task::Tasks;
 use super::faults::Faults;
 use super::hosts::groups::Groups;
 use super::recovery::applied::Applied;
 use super::{Ends, Handle, KernelConfig, Who};
-use crate::os::{self, Os};
-use crate::record::view::{Row, State};
-use crate::record::{Places, Record};
-use crate::tree::{self, Options};
 
-pub(crate) struct TestRuntime {
-    pub(crate) handle: Handle,
-    pub(crate) ended: oneshot::Receiver<Ends>,
-    pub(crate) _dir: tempfile::TempDir,
+pub struct TestRuntime {
+    pub handle: Handle,
+    pub ended: oneshot::Receiver<Ends>,
+    pub _dir: tempfile::TempDir,
 }
 
 impl TestRuntime {
-    pub(crate) async fn start(text: &str) -> TestRuntime {
+    pub async fn start(text: &str) -> TestRuntime {
         TestRuntime::without_groups(text, false).await
     }
 
     /// Starts a tree with a state log.
-    pub(crate) async fn with_state_log(text: &str) -> TestRuntime {
+    pub async fn with_state_log(text: &str) -> TestRuntime {
         TestRuntime::without_groups(text, true).await
     }
 
-    pub(crate) async fn with_groups(text: &str, groups: Groups) -> TestRuntime {
+    pub async fn with_groups(text: &str, groups: Groups) -> TestRuntime {
         TestRuntime::build(text, false, groups).await
     }
 
@@ -64,7 +64,7 @@ impl TestRuntime {
         TestRuntime { handle, ended, _dir: dir }
     }
 
-    pub(crate) async fn wait(&self, what: &str, condition: impl Fn(&Handle) -> bool) {
+    pub async fn wait(&self, what: &str, condition: impl Fn(&Handle) -> bool) {
         for _ in 0..6000 {
             if condition(&self.handle) {
                 return;
@@ -74,21 +74,21 @@ impl TestRuntime {
         panic!("waited in vain for {what}: {:?}", self.handle.view());
     }
 
-    pub(crate) fn row(&self, path: &str) -> Row {
+    pub fn row(&self, path: &str) -> Row {
         self.handle.view().row(path).unwrap().clone()
     }
 
-    pub(crate) async fn stop(self) -> Ends {
+    pub async fn stop(self) -> Ends {
         self.handle.shut_down(Who::default());
         self.ended.await.unwrap()
     }
 }
 
-pub(crate) fn is_up(handle: &Handle) -> bool {
+pub fn is_up(handle: &Handle) -> bool {
     handle.view().rows().count() > 0 && handle.view().rows().all(|row| row.state == State::Up)
 }
 
-pub(crate) fn kill(pid: i32) {
+pub fn kill(pid: i32) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
         .unwrap();
 }

@@ -29,7 +29,7 @@ fn spawn(bed: &Bed, args: &[&str]) -> std::process::Child {
 #[test]
 fn the_reference_lists_exactly_the_exit_codes_of_the_program() {
     let read = |path: &str| fs::read_to_string(repository(path)).expect("the file can be read");
-    let (source, page) = (read("src/util/report.rs"), read("docs/reference/exit-codes.md"));
+    let (source, page) = (read("src/model/util/report.rs"), read("docs/reference/exit-codes.md"));
     let arms =
         source.lines().filter_map(|line| line.trim().strip_prefix("Code::")?.split_once(" => "));
     let codes: Vec<&str> = arms.map(|(_, number)| number.trim_end_matches(',')).collect();

@@ -1,6 +1,6 @@
 //! Checks the row of each service key against what woodward does with the key's sample, so that a
 //! new key cannot be left half done. [`super::apply_keys`] checks the column for an apply, and a
-//! unit test in `src/units/service` checks the unit lines.
+//! unit test in `src/formats/units/service` checks the unit lines.
 
 use woodward::internal::tree::{self, Options, Plan, Probe};
 

@@ -13,6 +13,7 @@ mod import_reports;
 #[path = "../../src/model/tree/keys/mod.rs"]
 #[allow(
     dead_code,
+    unexpected_cfgs,
     unused_imports,
     reason = "the table is private, and the tests need only a part of it"
 )]

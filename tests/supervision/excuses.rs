@@ -1,6 +1,6 @@
 //! Tests that an excuse covers only its own services and ends with its reason, and that a service
 //! which runs without working counts as down. The rules that take minutes are tested on a virtual
-//! clock in `src/alert`.
+//! clock in `src/server/alert`.
 
 use serde_json::{Value, json};
 

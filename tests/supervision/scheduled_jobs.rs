@@ -1,5 +1,5 @@
 //! Tests of scheduled jobs in a running daemon. The rules that need another date are tested with a
-//! virtual clock in `src/plan/schedule/tests.rs`.
+//! virtual clock in `src/model/plan/schedule/tests.rs`.
 
 use serde_json::Value;
 

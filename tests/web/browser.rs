@@ -454,7 +454,7 @@ fn the_vendored_chart_library_is_the_published_one() {
         let read = |path: String| std::fs::read(repository(&path)).expect("the file exists");
         let package = read(format!("tests/beds/web/node_modules/uplot/{published}"));
         assert!(
-            read(format!("src/web/page/vendor/{vendored}")) == package,
+            read(format!("src/commands/web/page/vendor/{vendored}")) == package,
             "{vendored} differs from the package"
         );
     }

@@ -12,13 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::os::Members;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-use crate::record::format::is_within;
-use crate::record::state::ChildState;
-use crate::record::view::State;
+use woodward_host::os::Members;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
 
 /// How long a mismatch must persist to count as a violation, in milliseconds.
 const CONFIRMATION_TIME: u64 = 1500;
@@ -195,8 +195,9 @@ fn may_have_processes(state: State) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::view::Kind;
+
     use super::*;
-    use crate::record::view::Kind;
 
     fn row(path: &str, state: State, generation: u64, pid: Option<i32>) -> ChildState {
         ChildState { state, generation, pid, ..ChildState::blank(path) }

@@ -5,7 +5,7 @@
 //!    └────── otherwise ───────► skipped        └─ timeout ──► violation
 //! ```
 //!
-//! The daemon injects the faults ([`crate::runtime::faults`]), and they expire on their own if this
+//! The daemon injects the faults ([`woodward_runtime::faults`]), and they expire on their own if this
 //! program is killed. A fault's *branch* is the subtree that it may cause to restart. The fault is
 //! tracked as an [`ActiveFault`] until its branch is up again, and a branch has at most one active
 //! fault.
@@ -17,18 +17,19 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::control::api::{CrashImpact, Impact, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::os::{Members, clock};
-use crate::plan::ChildPath;
-use crate::record::analysis::why::Why;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::{is_within, parent};
-use crate::record::state::ChildState;
-use crate::record::view::{self, State};
-use crate::runtime::faults::{Done, Kind};
-use crate::util::report::{Code, Failure};
-use crate::util::sort::{CollectMap, StableSort};
+use woodward_host::os::{Members, clock};
+use woodward_host::record::analysis::why::Why;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{self, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_runtime::faults::{Done, Kind};
+use woodward_server::control::api::{CrashImpact, Impact, requests};
+use woodward_server::control::client::{Client, Endpoint};
+
 use invariants::InvariantChecker;
 use printer::ChaosPrinter;
 use schedule::{ChaosPlan, PlannedFault, schedule};
@@ -562,9 +563,10 @@ fn explains(why: &Why, path: &str, before: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::analysis::why::Step;
+    use woodward_host::record::events::fact::FactLine;
+
     use super::*;
-    use crate::record::analysis::why::Step;
-    use crate::record::events::fact::FactLine;
 
     #[test]
     fn a_voluntary_exit_is_not_blamed_on_the_daemon() {

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::availability::Availability;
+use woodward_host::record::format::{about, span};
+use woodward_model::util::report::{self, Failure};
+use woodward_runtime::faults::{Done, Kind};
+use woodward_server::control::target::invalid_response;
 
 use super::schedule::{ChaosPlan, PlannedFault};
-use crate::control::target::invalid_response;
-use crate::os::clock;
-use crate::record::analysis::availability::Availability;
-use crate::record::format::{about, span};
-use crate::runtime::faults::{Done, Kind};
 use crate::ui::availability::pages;
 use crate::ui::style::{Style, WIDTH, wrap};
-use crate::util::report::{self, Failure};
 
 /// Prints progress and collects the results.
 pub(crate) struct ChaosPrinter {

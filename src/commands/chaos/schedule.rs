@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::runtime::faults::Kind;
+use woodward_runtime::faults::Kind;
 
 /// The parameters of a schedule.
 #[derive(Clone, Debug)]

@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::ArgMatches;
+use woodward_host::os::stage;
+use woodward_model::util::report::Failure;
 
 use super::supervisor;
-use crate::os::stage;
-use crate::util::report::Failure;
 
 /// Prepares the process, and runs it if its arguments are not for clap: as the stage of a sandbox,
 /// as a keeper after an upgrade, or as `supervisord` or `supervisorctl`.
@@ -19,11 +19,11 @@ pub(super) fn run_without_parser() -> Option<ExitCode> {
         return Some(stage::enter(args));
     }
 
-    crate::os::own_process::memory::frugal();
-    if let Some(code) = woodward_keeper::resume(crate::os::members) {
+    woodward_host::os::own_process::memory::frugal();
+    if let Some(code) = woodward_keeper::resume(woodward_host::os::members) {
         return Some(ExitCode::from(code));
     }
-    crate::import::direct::enable();
+    woodward_model::import::direct::enable();
     supervisor::main()
 }
 

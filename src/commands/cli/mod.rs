@@ -3,7 +3,7 @@
 //!
 //! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an
 //! optional `hint: …` on the next line. Commands that talk to a daemon use
-//! [`crate::control::client`], and format its responses with pure functions.
+//! [`woodward_server::control::client`], and format its responses with pure functions.
 
 #![allow(
     rustdoc::broken_intra_doc_links,
@@ -26,21 +26,22 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::control::client::REQUESTER_VARIABLE;
-use crate::tools::container;
-use crate::tools::pacemaker::agent;
-use crate::tools::systemd::{attend, generator, ready};
+pub(crate) use woodward_model::util::report;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::client::REQUESTER_VARIABLE;
+use woodward_server::daemon::{self, trial};
+
+use crate::container;
+use crate::pacemaker::agent;
+use crate::systemd::{attend, generator, ready};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 
-use crate::daemon::{self, trial};
-pub use crate::util::report;
-use crate::util::report::{Code, Failure};
 use entry::{has_json_option, usage_failure, wants_json};
 
 /// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
-#[command(name = "woodward", version = crate::util::version::own(), max_term_width = 80)]
+#[command(name = "woodward", version = woodward_model::util::version::own(), max_term_width = 80)]
 struct Cli {
     #[command(subcommand)]
     command: CliCommand,

@@ -47,14 +47,13 @@ use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-
-use crate::daemon::trees::{Trees, admit, options, variable};
-use crate::daemon::{self, trial};
-pub use crate::util::report;
-use crate::util::report::{Code, Failure};
+pub(crate) use woodward_model::util::report;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::daemon::trees::{Trees, admit, options, variable};
+use woodward_server::daemon::{self, trial};
 
 static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (small build)", crate::util::version::own()));
+    LazyLock::new(|| format!("{} (small build)", woodward_model::util::version::own()));
 
 const AFTER_HELP: &str = "\
 Under the names supervisord and supervisorctl, it replaces these programs.
@@ -97,7 +96,7 @@ enum CliCommand {
 }
 
 /// Parses the command line and runs the command.
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     if let Some(code) = entry::run_without_parser() {
         return code;
     }

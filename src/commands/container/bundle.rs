@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-
-use crate::plan::container::Engine;
-use crate::util::mounts;
+use woodward_model::plan::container::Engine;
+use woodward_model::util::mounts;
 
 /// The default capabilities of a container's first process. The list is podman's.
 const DEFAULT_CAPABILITIES: &[&str] = &[
@@ -29,7 +28,7 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
 const PID_FILE: &str = "pid";
 
 /// Returns the directory of a container's bundle.
-pub fn directory(name: &str) -> PathBuf {
+pub(crate) fn directory(name: &str) -> PathBuf {
     let runtime = match std::env::var_os("XDG_RUNTIME_DIR") {
         Some(own) if !nix::unistd::geteuid().is_root() => PathBuf::from(own),
         _ => PathBuf::from("/run"),
@@ -38,12 +37,12 @@ pub fn directory(name: &str) -> PathBuf {
 }
 
 /// Returns the PID of the first process from the container's most recent start.
-pub fn first_process(name: &str) -> Option<i32> {
+pub(crate) fn first_process(name: &str) -> Option<i32> {
     fs::read_to_string(directory(name).join(PID_FILE)).ok()?.trim().parse().ok()
 }
 
 /// Writes the bundle and returns the command that starts it.
-pub fn create(
+pub(crate) fn create(
     engine: Engine,
     name: &str,
     group: Option<&str>,

@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use woodward_host::os::sidecar;
+use woodward_model::plan::container::Engine;
+use woodward_model::util::report::{Failure, print_stderr};
+
 use super::{Container, OWNER_LABEL, bundle, is_monitor, owner_ids, with_retries};
-use crate::os::sidecar;
-use crate::plan::container::Engine;
-use crate::util::report::{Failure, print_stderr};
 
 impl Container {
     /// Returns whether the existing container with this name may be removed, because it is dead or

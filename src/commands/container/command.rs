@@ -1,12 +1,12 @@
 //! Builds the command that starts a container with the service's limits, labels and sockets.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+use woodward_host::os::{procfs, sidecar};
+use woodward_model::plan::container::{Engine, LIMIT, MAX_PIDS, SPEAKS, own_words};
+use woodward_model::plan::resources::{Controller, Home};
 
 use super::volumes::RunArguments;
 use super::{Container, OWNER_LABEL, START_ID, START_LABEL, bundle, networks, owner_id};
-use crate::os::{procfs, sidecar};
-use crate::plan::container::{Engine, LIMIT, MAX_PIDS, SPEAKS, own_words};
-use crate::plan::resources::{Controller, Home};
 
 impl Container {
     /// Returns the command that starts the container.

@@ -4,8 +4,9 @@
 
 use std::path::Path;
 
+use woodward_model::safe_path;
+
 use super::volumes::RunArguments;
-use crate::safe_path;
 
 /// Fails if a mount, an environment file or the root directory leads through a link that
 /// `safe_path` refuses.

@@ -4,15 +4,16 @@ use std::cell::Cell;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use woodward_formats::compose::ImageCheck;
+use woodward_host::os::sidecar::{self, Process};
+use woodward_model::plan::Plan;
+use woodward_model::plan::container::{Engine, Root};
+
 use super::RUNTIME_TIMEOUT;
 use super::volumes::is_unknown_image;
-use crate::import::compose::ImageCheck;
-use crate::os::sidecar::{self, Process};
-use crate::plan::Plan;
-use crate::plan::container::{Engine, Root};
 
 /// Returns a warning for each image in `plan` that is not on this host. Used by `check`.
-pub fn missing_images(plan: &Plan) -> Vec<String> {
+pub(crate) fn missing_images(plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut unresponsive = Vec::new();
     for worker in &plan.workers {

@@ -11,14 +11,15 @@
 
 use std::time::Duration;
 
+use woodward_host::os::sidecar::Process;
+use woodward_model::plan::container::{
+    CONTENTS_LABEL, Engine, IMAGE_CONTENTS, IMAGE_LABEL, STOP_SIGNAL_OPTION, contents_digest,
+};
+use woodward_model::util::report::print_stderr;
+
 use super::cleanup::is_unknown_container;
 use super::volumes::{RunArguments, announcing_pull, is_unknown_image};
 use super::{Container, label, owner_id, owner_ids, with_retries};
-use crate::os::sidecar::Process;
-use crate::plan::container::{
-    CONTENTS_LABEL, Engine, IMAGE_CONTENTS, IMAGE_LABEL, STOP_SIGNAL_OPTION, contents_digest,
-};
-use crate::util::report::print_stderr;
 
 /// The label that holds the checksum of the configuration.
 pub(super) const KEEP_LABEL: &str = "woodward.keep";

@@ -3,11 +3,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use woodward_host::os::process::container::ContainerProcess;
+use woodward_host::os::sidecar::{self, Manager, Process};
+use woodward_model::plan::container::OUT_OF_MEMORY;
+use woodward_model::util::values::timestamps;
+
 use super::{Container, RUNTIME_TIMEOUT};
-use crate::os::process::container::ContainerProcess;
-use crate::os::sidecar::{self, Manager, Process};
-use crate::plan::container::OUT_OF_MEMORY;
-use crate::util::values::timestamps;
 
 /// Tells the service manager about the kill.
 pub(super) fn report() {

@@ -48,16 +48,16 @@ use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
+use woodward_host::os::process::container::{Wrapped, wrapped_by};
+use woodward_host::os::procfs;
+use woodward_host::os::sidecar::{self, Side};
+use woodward_model::plan::container::{EXIT_NOT_STARTED, Engine, name_of, own_words};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::quantities;
 
-use crate::os::process::container::{Wrapped, wrapped_by};
-use crate::os::procfs;
-use crate::os::sidecar::{self, Side};
-use crate::plan::container::{EXIT_NOT_STARTED, Engine, name_of, own_words};
-use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
-use crate::util::report::{Code, Failure};
-use crate::util::values::quantities;
+use crate::systemd::attend::{UnitExit, exit_by_signal};
 pub(crate) use images::image_health_checks;
-pub use images::missing_images;
+pub(crate) use images::missing_images;
 use volumes::RunArguments;
 
 /// The time between two queries of the container runtime.
@@ -82,7 +82,7 @@ static START_ID: LazyLock<String> = LazyLock::new(|| {
 
 /// Run a container as a child of a tree
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Only stop and remove what is left of the container
     #[arg(long, conflicts_with = "exec")]
     end: bool,
@@ -128,7 +128,7 @@ fn parse_runtime(name: &str) -> Result<Engine, String> {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
     let name = match args.name {
         Some(name) => name,

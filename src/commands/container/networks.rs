@@ -1,9 +1,10 @@
 //! Connects a container to several networks, and keeps the name server that they share alive.
 
+use woodward_host::os::process::container;
+use woodward_host::os::procfs;
+
 use super::EXIT_NOT_STARTED;
 use super::volumes::RunArguments;
-use crate::os::process::container;
-use crate::os::procfs;
 
 /// The fields of docker's `--network name=...,alias=...` that `docker network connect` has as
 /// options.

@@ -4,10 +4,11 @@
 
 use std::process::ExitCode;
 
+use woodward_model::plan::container::{IMAGE_NEEDS_PULL, IMAGE_UNAVAILABLE, own_words};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+
 use super::volumes::{RunArguments, is_unknown_image};
 use super::{Container, with_retries};
-use crate::plan::container::{IMAGE_NEEDS_PULL, IMAGE_UNAVAILABLE, own_words};
-use crate::util::report::{Code, Failure, print_stderr};
 
 /// How far `contain --image` goes.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -8,14 +8,14 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use tokio::sync::mpsc;
+use woodward_host::os::procfs;
+use woodward_host::os::sidecar::{self, Process};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::task::{boxed, spawn_blocking};
+use woodward_model::util::values::quantities;
 
 use super::Container;
-use crate::os::procfs;
-use crate::os::sidecar::{self, Process};
-use crate::tools::systemd::attend::exit_by_signal;
-use crate::util::report::print_stderr;
-use crate::util::task::{boxed, spawn_blocking};
-use crate::util::values::quantities;
+use crate::systemd::attend::exit_by_signal;
 
 /// The numbers of the signals that the wrapper receives. [`Signal`] cannot represent real-time
 /// signals.

@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
+use woodward_host::os::procfs;
+use woodward_host::os::sidecar::{self, Running};
+use woodward_model::plan::container::{Engine, own_words};
+use woodward_model::util::report::{Failure, print_stderr};
+use woodward_model::util::values::quantities::SIGRTMIN;
 
 use super::signals::{Signals, is_stop_request, send};
 use super::{
     Container, EXIT_NOT_STARTED, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
     decode_exit_code, is_monitor, label, networks, owner_id,
 };
-use crate::os::procfs;
-use crate::os::sidecar::{self, Running};
-use crate::plan::container::{Engine, own_words};
-use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::{Failure, print_stderr};
-use crate::util::values::quantities::SIGRTMIN;
+use crate::systemd::attend::UnitExit;
 
 /// The polling interval while waiting for the container to be reparented, which takes only as long
 /// as a process exit.

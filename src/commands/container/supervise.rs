@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
+use woodward_host::os::process::container::{announce, name_wrapper};
+use woodward_host::os::sidecar::{self, Manager, Process};
+use woodward_model::plan::container::{Engine, own_words};
+use woodward_model::util::report::{Code, Failure};
 
 use super::command::{notifies_readiness, with_sockets};
 use super::signals::{next_signal, receive_signals};
 use super::volumes::RunArguments;
 use super::{Container, RUNTIME_TIMEOUT, decode_exit_code, host_paths, memory, terminal};
-use crate::os::process::container::{announce, name_wrapper};
-use crate::os::sidecar::{self, Manager, Process};
-use crate::plan::container::{Engine, own_words};
-use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::{Code, Failure};
+use crate::systemd::attend::UnitExit;
 
 /// How long a container that has lost its network may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,8 +6,7 @@ use std::os::fd::AsFd;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
-
-use crate::os::sidecar;
+use woodward_host::os::sidecar;
 
 /// Replaces standard input with a pseudo-terminal that receives the original input. Runtimes refuse
 /// `--interactive --tty` otherwise.

@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use woodward_host::os::sidecar::{self, Manager};
+use woodward_model::plan::container::{Engine, PULL_NOTICE_INTERVAL, PULLING};
+use woodward_model::util::report::print_stderr;
+
 use super::{Container, with_retries};
-use crate::os::sidecar::{self, Manager};
-use crate::plan::container::{Engine, PULL_NOTICE_INTERVAL, PULLING};
-use crate::util::report::print_stderr;
 
 /// The long options of `podman run` and `docker run` that take no value.
 const SWITCHES: &[&str] = &[

@@ -11,25 +11,25 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use woodward_host::os::own_process::detach::detach;
+use woodward_host::record::destinations::console::LOG;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::Notice;
+use woodward_host::record::format::{from_rfc3339, is_within, printable};
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::State;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::api::{Up, requests};
+use woodward_server::control::client::Client;
+use woodward_server::control::cluster::status::{Away, ClusterStatus};
+use woodward_server::control::places::Places;
+use woodward_server::control::target::Target;
 
 use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
 use super::wait::{Timeout, WaitMonitor};
-use crate::control::api::{Up, requests};
-use crate::control::client::Client;
-use crate::control::cluster::status::{Away, ClusterStatus};
-use crate::control::places::Places;
-use crate::control::target::Target;
-use crate::os::own_process::detach::detach;
-use crate::plan::Plan;
-use crate::record::destinations::console::LOG;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Notice;
-use crate::record::format::{from_rfc3339, is_within, printable};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::State;
-use crate::runtime::verdict::Proof;
-use crate::util::report::{self, Code, Failure};
 
 /// How long woodward is given to exit after a failed start. Its exit explains the failure better.
 const EXIT_TIME: Duration = Duration::from_millis(500);
@@ -142,7 +142,7 @@ fn wait_and_report(
     diagnosis: &mut Diagnosis,
     monitor: &WaitMonitor,
 ) -> Result<Code, Failure> {
-    let began = crate::os::clock::wall();
+    let began = woodward_host::os::clock::wall();
     let target = Target::at(places.socket.clone());
     let runs = format!(
         "woodward is running in the background, pid {pid}; see woodward logs for service output, and {} for its own messages\n",

@@ -9,26 +9,25 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::Time;
-
-use crate::control::api::requests;
-use crate::control::client::{Client, IntoRoute};
-use crate::control::places::Places;
-use crate::control::target::Target;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::plan::{Plan, Probe, WorkerPlan};
-use crate::record::events::fact::FactLine;
-use crate::record::events::history_tail;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::meaning::{self, Meaning};
-use crate::record::events::typed::{EventData, StartFailure};
-use crate::record::format::{parent, printable};
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::record::{LAST_LINES, Line};
-use crate::runtime::verdict::{BIND_TIME, PortCheck, Probed, TakenPort};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::history_tail;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::meaning::{self, Meaning};
+use woodward_host::record::events::typed::{EventData, StartFailure};
+use woodward_host::record::format::{parent, printable};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_host::record::{LAST_LINES, Line};
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::{Plan, Probe, WorkerPlan};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_runtime::verdict::{BIND_TIME, PortCheck, Probed, TakenPort};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, IntoRoute};
+use woodward_server::control::places::Places;
+use woodward_server::control::target::Target;
 
 /// A start that takes longer than this is examined, and then again at this interval.
 const SLOW: Duration = Duration::from_secs(3);

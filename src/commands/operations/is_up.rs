@@ -5,24 +5,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Report, Status};
+use woodward_host::record::format::parent;
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::compact;
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::api::{Up, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline::{self, LastKnown};
+use woodward_server::control::resolve::listed;
+use woodward_server::control::target::{self, Target};
 
 use super::verdicts::{self, CHECK_INTERVAL, Terms, Waited};
 use super::wait::WaitMonitor;
-use crate::control::api::{Up, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline::{self, LastKnown};
-use crate::control::resolve::listed;
-use crate::control::target::{self, Target};
-use crate::os::clock;
-use crate::record::analysis::condition::{Report, Status};
-use crate::record::format::parent;
-use crate::record::view::State;
-use crate::runtime::verdict::Proof;
 use crate::ui::page;
 use crate::ui::style::Style;
-use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::compact;
 
 /// The time between two checks of whether a daemon that cannot be reached has exited for good.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

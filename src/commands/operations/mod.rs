@@ -2,15 +2,15 @@
 //! woodward.
 
 #[cfg(feature = "full")]
-pub mod detach;
+pub(crate) mod detach;
 #[cfg(feature = "full")]
 mod diagnosis;
-pub mod is_up;
+pub(crate) mod is_up;
 pub(crate) mod own_wait;
 #[cfg(feature = "full")]
-pub mod shutdown;
+pub(crate) mod shutdown;
 #[cfg(feature = "full")]
-pub mod sweep;
+pub(crate) mod sweep;
 pub(crate) mod verdicts;
 pub(crate) mod wait;
 mod wait_messages;

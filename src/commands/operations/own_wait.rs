@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
+use woodward_host::os::own_process::signal_pipe::SignalPipe;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::waits;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sync::Locked;
+use woodward_server::control::api::requests::Operation;
+use woodward_server::control::api::{Step, requests};
+use woodward_server::control::client::{self, Client, Endpoint};
+use woodward_server::control::target::invalid_response;
 
 use super::wait::{attempts, block_on};
-use crate::control::api::requests::Operation;
-use crate::control::api::{Step, requests};
-use crate::control::client::{self, Client, Endpoint};
-use crate::control::target::invalid_response;
-use crate::os::own_process::signal_pipe::SignalPipe;
-use crate::record::events::kinds::EventKind;
-use crate::record::waits;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sync::Locked;
 
 /// How long a command waits for the next daemon.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -11,26 +11,26 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::unistd::geteuid;
+use woodward_host::os::process::started_containers::stop_hint;
+use woodward_host::os::{self, clock};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::failed_stops::FailedStops;
+use woodward_host::record::format::printable;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::work::{CutWork, WorkAtRisk};
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
+use woodward_server::control::api::{Step, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::resolve::listed;
+use woodward_server::control::target::invalid_response;
+use woodward_server::daemon::existing::keeper_of;
 
 use super::own_wait;
 use super::wait::{WaitMonitor, attempts};
-use crate::control::api::{Step, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::resolve::listed;
-use crate::control::target::invalid_response;
-use crate::daemon::existing::keeper_of;
-use crate::os::process::started_containers::stop_hint;
-use crate::os::{self, clock};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::failed_stops::FailedStops;
-use crate::record::format::printable;
-use crate::record::state::ChildState;
-use crate::record::work::{CutWork, WorkAtRisk};
-use crate::runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::{Activity, ProgressPrinter};
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// The time between two checks of whether woodward has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,10 +1,11 @@
 //! Kills the processes that a killed woodward left behind.
 
-use crate::daemon::existing::reject_copied_state;
-use crate::os;
-use crate::util::report::{Code, Failure};
 use std::path::Path;
 use std::time::Duration;
+
+use woodward_host::os;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::daemon::existing::reject_copied_state;
 
 /// Terminates the processes that a killed woodward left in this run state directory, and returns
 /// their number.
@@ -22,6 +23,6 @@ pub(crate) fn terminate_leftovers(state: &Path, within: Duration) -> Result<usiz
         .hint("run woodward shutdown, or send SIGTERM to that process")
     })?;
 
-    crate::runtime::recovery::applied::erase_secrets(state);
+    woodward_runtime::recovery::applied::erase_secrets(state);
     Ok(count)
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::timeout;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::api::{Step, requests};
+use woodward_server::control::client::{Client, Endpoint, forward};
+use woodward_server::control::target::invalid_response;
 
 use super::wait::WaitMonitor;
-use crate::control::api::{Step, requests};
-use crate::control::client::{Client, Endpoint, forward};
-use crate::control::target::invalid_response;
-use crate::runtime::verdict::Proof;
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 /// How often things are checked that nothing announces.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);

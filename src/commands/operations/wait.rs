@@ -9,19 +9,20 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Roots;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::{is_within, parent, printable, span};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_runtime::verdict::waiting::{is_in_transition, next_change};
+use woodward_server::control::api::{Step, requests};
+use woodward_server::control::client::{self, Client};
+
 use super::wait_messages::WaitMessages;
-use crate::control::api::{Step, requests};
-use crate::control::client::{self, Client};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::Roots;
-use crate::record::events::typed::EventData;
-use crate::record::format::{is_within, parent, printable, span};
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::runtime::verdict::waiting::{is_in_transition, next_change};
-use crate::util::report::{self, Code, Failure};
-use crate::util::sync::Locked;
 
 /// The time before the first query of the daemon. An ordinary command has finished by then.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -45,7 +46,7 @@ pub(crate) fn attempts(interval: Duration, within: Duration) -> impl Iterator<It
 #[derive(Default, clap::Args)]
 pub(crate) struct Timeout {
     /// Stop waiting after this time, e.g. 30s, and exit with 75
-    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
+    #[arg(long, value_name = "TIME", value_parser = woodward_model::util::values::quantities::duration)]
     pub(crate) timeout: Option<Duration>,
 }
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::io::IsTerminal;
 
-use crate::util::report;
+use woodward_model::util::report;
 
 /// The number of queries that must find a wait before it is mentioned. The first one comes after
 /// two seconds.

@@ -29,28 +29,29 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline;
-use crate::control::places::Host;
-use crate::control::target::{self, Target};
-use crate::daemon::trees::literal_tree_id;
-use crate::daemon::trees::{self, Trees};
-use crate::os::process::started_containers::{StartedContainer, StartedContainers};
-use crate::os::{clock, pacemaker, sidecar};
-use crate::plan::Plan;
-use crate::record::analysis::condition::{Condition, Report, Status};
-use crate::record::view::{Kind, State};
-use crate::runtime::hosts::groups::GIVEN_TOKEN;
-use crate::runtime::verdict::Proof;
-use crate::tools::operations::detach::wait_until_up;
-use crate::tools::operations::wait::attempts;
-use crate::tools::operations::{detach, shutdown, sweep};
-use crate::tools::pacemaker::config::timeouts;
-use crate::tools::pacemaker::tools::{self, run_tool};
+use woodward_host::os::process::started_containers::{StartedContainer, StartedContainers};
+use woodward_host::os::{clock, pacemaker, sidecar};
+use woodward_host::record::analysis::condition::{Condition, Report, Status};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::Plan;
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::{Code, Failure, print, print_stderr};
+use woodward_runtime::hosts::groups::GIVEN_TOKEN;
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline;
+use woodward_server::control::places::Host;
+use woodward_server::control::target::{self, Target};
+use woodward_server::daemon::trees::literal_tree_id;
+use woodward_server::daemon::trees::{self, Trees};
+
+use crate::operations::detach::wait_until_up;
+use crate::operations::wait::attempts;
+use crate::operations::{detach, shutdown, sweep};
+use crate::pacemaker::config::timeouts;
+use crate::pacemaker::tools::{self, run_tool};
 use crate::ui::page;
-use crate::util::atomic_file;
-use crate::util::report::{Code, Failure, print, print_stderr};
 
 /// The time within which the keeper replaces a daemon that has died.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
@@ -72,7 +73,7 @@ const STOP_REPORT_MARGIN: Duration = Duration::from_secs(3);
 
 /// Run an action of the resource agent `ocf:woodward:tree`
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[arg(value_parser = ["start", "stop", "monitor", "status", "validate-all", "meta-data", "reload", "reload-agent", "host"])]
     action: String,
 }
@@ -93,7 +94,7 @@ enum OcfCode {
 type Outcome = Result<(), (OcfCode, String)>;
 
 /// Runs the action.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     let outcome = match args.action.as_str() {
         "meta-data" => {
             print(&meta_data());

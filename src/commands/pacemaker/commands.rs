@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::format::about;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests::{ClusterCommand, ClusterVerb};
+
 use super::tools::{self, run_tool};
-use crate::control::api::requests::{ClusterCommand, ClusterVerb};
-use crate::os::clock;
-use crate::record::format::about;
-use crate::util::report::{Code, Failure};
 
 /// The lifetime of a move constraint, after which Pacemaker drops it if this command could not.
 const MOVE_LIFETIME: Duration = Duration::from_secs(300);
 
 /// Runs a cluster command. `move`, `drain` and `start` wait up to `timeout` until Pacemaker has no
 /// actions left.
-pub fn run_command(command: &ClusterCommand, timeout: Option<Duration>) -> Result<(), Failure> {
+pub(crate) fn run_command(
+    command: &ClusterCommand,
+    timeout: Option<Duration>,
+) -> Result<(), Failure> {
     let ClusterCommand { verb, group, node, on, requester, .. } = command.clone();
     let group = group.unwrap_or_default();
     let named = node.as_deref().unwrap_or_default();

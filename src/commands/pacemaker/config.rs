@@ -15,9 +15,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use woodward_model::plan::failover::{Agent, Failover};
+use woodward_model::plan::{Plan, outline};
+
 use super::AGENT;
-use crate::plan::failover::{Agent, Failover};
-use crate::plan::{Plan, outline};
 
 /// The resource stickiness. It exceeds the sum of all scores, so that no tree fails back
 /// automatically.
@@ -33,7 +34,7 @@ const REQUIREMENTS: &str = "cluster properties are left as they are: failover ne
 
 /// The Pacemaker configuration for one tree.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Config {
+pub(crate) struct Config {
     /// The name of the resource group, which is derived from the tree's name.
     pub group: String,
     /// A stonith resource for each node that one of the tree's fence agents covers.
@@ -50,7 +51,7 @@ pub struct Config {
 
 /// A Pacemaker resource.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Primitive {
+pub(crate) struct Primitive {
     /// The resource ID.
     pub id: String,
     /// The resource agent, as `class:provider:type` or `stonith:type`.
@@ -63,7 +64,7 @@ pub struct Primitive {
 
 /// An operation of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub(crate) struct Operation {
     /// `start`, `stop` or `monitor`.
     pub name: &'static str,
     /// The interval in seconds, or 0 for an operation that does not recur.
@@ -74,7 +75,7 @@ pub struct Operation {
 
 /// A constraint on where a group runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Constraint {
+pub(crate) enum Constraint {
     /// Prefers this node to nodes with a lower score.
     Prefers {
         /// The name of the node.
@@ -234,7 +235,7 @@ fn operations(start: u64, stop: u64, every: u64) -> Vec<Operation> {
 
 /// Returns the start and stop timeouts in whole seconds. They exceed the tree's own limits, because
 /// Pacemaker fences a node on which a stop times out.
-pub fn timeouts(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
+pub(crate) fn timeouts(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let id = &plan.tree.id;
     let mut whole = |time: Option<Duration>, what: &str| {
         if time.is_none() {
@@ -253,7 +254,7 @@ pub fn timeouts(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
 }
 
 /// Converts `id` into a valid Pacemaker resource ID, which must be an XML name.
-pub fn resource_id(id: &str) -> String {
+pub(crate) fn resource_id(id: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
     let name: String = id.chars().map(|c| if fits(c) { c } else { '-' }).collect();
     if name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {

@@ -10,12 +10,12 @@
 //! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides
 //! where the tree runs and which nodes are fenced.
 
-pub mod agent;
-pub mod commands;
-pub mod config;
-pub mod status;
-pub mod tools;
-pub mod write;
+pub(crate) mod agent;
+pub(crate) mod commands;
+pub(crate) mod config;
+pub(crate) mod status;
+pub(crate) mod tools;
+pub(crate) mod write;
 
 /// The name of woodward's OCF resource agent.
-pub const AGENT: &str = "ocf:woodward:tree";
+pub(crate) const AGENT: &str = "ocf:woodward:tree";

@@ -7,19 +7,19 @@
 use std::collections::{BTreeMap, HashMap};
 
 use roxmltree::{Document, Node as Element};
+use woodward_host::os::clock;
+use woodward_model::util::sort::CollectMap;
+use woodward_server::control::cluster::condition::is_stopped;
+use woodward_server::control::cluster::status::{
+    Candidate, ClusterStatus, Foretold, Node, Part, Seen, Term, Word,
+};
 
 use super::AGENT;
 use super::tools::{self, run_tool};
-use crate::control::cluster::condition::is_stopped;
-use crate::control::cluster::status::{
-    Candidate, ClusterStatus, Foretold, Node, Part, Seen, Term, Word,
-};
-use crate::os::clock;
-use crate::util::sort::CollectMap;
 
 /// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does
 /// not respond.
-pub fn query() -> Option<ClusterStatus> {
+pub(crate) fn query() -> Option<ClusterStatus> {
     let text = run_tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
     let here = run_tool("crm_node", &["--name"]).unwrap_or_default();
     let mut status =
@@ -36,7 +36,7 @@ pub fn query() -> Option<ClusterStatus> {
 }
 
 /// Returns a node that Pacemaker has lost and not fenced yet.
-pub fn unfenced_node(nodes: &[Node]) -> Option<&str> {
+pub(crate) fn unfenced_node(nodes: &[Node]) -> Option<&str> {
     nodes.iter().find(|node| node.state == Seen::Silent).map(|node| node.name.as_str())
 }
 
@@ -124,7 +124,7 @@ fn bars(location: Element<'_, '_>, node: &str) -> bool {
 }
 
 /// Parses the output of `crm_mon`. `tokens` returns the fencing token of a tree.
-pub fn parse_status(
+pub(crate) fn parse_status(
     text: &str,
     here: &str,
     now: u64,
@@ -166,7 +166,7 @@ pub fn parse_status(
 }
 
 /// Predicts what would happen to the groups of the `dead` nodes, using Pacemaker's own scheduler.
-pub fn preview(status: &ClusterStatus, dead: &[String]) -> Result<Vec<Foretold>, String> {
+pub(crate) fn preview(status: &ClusterStatus, dead: &[String]) -> Result<Vec<Foretold>, String> {
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     for node in dead {
         words.extend(["--node-fail", node.as_str()]);
@@ -177,7 +177,11 @@ pub fn preview(status: &ClusterStatus, dead: &[String]) -> Result<Vec<Foretold>,
 }
 
 /// Parses the output of `crm_simulate` into a prediction for each group of the `dead` nodes.
-pub fn parse_preview(text: &str, status: &ClusterStatus, dead: &[String]) -> Option<Vec<Foretold>> {
+pub(crate) fn parse_preview(
+    text: &str,
+    status: &ClusterStatus,
+    dead: &[String],
+) -> Option<Vec<Foretold>> {
     let document = Document::parse(text).ok()?;
     let after =
         document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
@@ -417,7 +421,7 @@ fn parse_timestamp(text: &str) -> Option<u64> {
     let [_, month, day, time, year, ..] = words[..] else { return None };
     let month = MONTHS.iter().position(|name| *name == month)? + 1;
     let moment = format!("{year}-{month:02}-{:02}T{time}.000Z", day.parse::<u8>().ok()?);
-    crate::record::format::from_rfc3339(&moment).map(|ms| ms / 1000)
+    woodward_host::record::format::from_rfc3339(&moment).map(|ms| ms / 1000)
 }
 
 fn has_quorum(root: Element<'_, '_>) -> bool {

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 /// Runs a tool and returns its standard output. The error names the tool and quotes its last line
 /// of output.
-pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
+pub(crate) fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
     let finished = Command::new(program).args(words).stdin(Stdio::null()).output();
     let finished = finished.map_err(|error| format!("{program}: {error}"))?;
     if finished.status.success() {
@@ -30,7 +30,7 @@ pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
 /// first start.
 ///
 /// A failed query is an error, because starting again from 0 would make the token decrease.
-pub fn token(tree: &str) -> Result<u64, String> {
+pub(crate) fn token(tree: &str) -> Result<u64, String> {
     let name = token_name(tree);
     let asked = ["--type", "crm_config", "--name", &name, "--query", "--quiet", "--default", "0"];
     let known = run_tool("crm_attribute", &asked)?;
@@ -38,7 +38,7 @@ pub fn token(tree: &str) -> Result<u64, String> {
 }
 
 /// Stores a tree's new fencing token.
-pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
+pub(crate) fn set_token(tree: &str, token: u64) -> Result<(), String> {
     let name = token_name(tree);
     let token = token.to_string();
     run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token])
@@ -47,7 +47,7 @@ pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
 
 /// Records who stopped a tree and why. The note carries the current fencing token, so it is void
 /// once the tree has been started again by any means.
-pub fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
+pub(crate) fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
     let name = stop_note_name(tree);
     let value = format!("{} {note}", token(tree)?);
     run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &value])
@@ -55,7 +55,7 @@ pub fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
 }
 
 /// Returns the note that was recorded when the tree was stopped under this fencing token.
-pub fn stop_note(tree: &str, token: u64) -> Option<String> {
+pub(crate) fn stop_note(tree: &str, token: u64) -> Option<String> {
     let name = stop_note_name(tree);
     let value =
         run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--query", "--quiet"]);
@@ -71,6 +71,6 @@ fn token_name(tree: &str) -> String {
 }
 
 /// Returns the name of the node attribute that records why a tree gave up on that node.
-pub fn gave_up_attribute(tree: &str) -> String {
+pub(crate) fn gave_up_attribute(tree: &str) -> String {
     format!("woodward-gave-up-{}", super::config::resource_id(tree))
 }

@@ -8,7 +8,7 @@ use super::AGENT;
 use super::config::{Config, Constraint, Operation, Primitive};
 
 /// Returns input for `crm configure load update FILE`.
-pub fn crm(trees: &[Config]) -> String {
+pub(crate) fn crm(trees: &[Config]) -> String {
     let mut out = header_comment(trees, "crm configure load update FILE");
     let pair = |(name, value): &(String, String)| format!(" {name}={}", quoted(value));
 
@@ -71,7 +71,7 @@ resource() { # GROUP ID AGENT OPTIONS
 "#;
 
 /// Returns an idempotent shell script of `pcs` commands.
-pub fn pcs(trees: &[Config]) -> String {
+pub(crate) fn pcs(trees: &[Config]) -> String {
     let mut out = format!("#!/bin/sh\n{}{PCS_PROLOGUE}\n", header_comment(trees, "sh FILE"));
     let word = |text: &str| shlex::try_quote(text).map(Cow::into_owned).unwrap_or_default();
     let operations = |primitive: &Primitive| -> String {
@@ -145,7 +145,7 @@ pub fn pcs(trees: &[Config]) -> String {
 
 /// Returns XML for `crm_verify --xml-file`, and for `cibadmin` to merge into the existing
 /// configuration.
-pub fn cib(trees: &[Config]) -> String {
+pub(crate) fn cib(trees: &[Config]) -> String {
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     // Two hyphens would end the comment.
     let notes =

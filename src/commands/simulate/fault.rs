@@ -4,12 +4,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use woodward_engine::Exit;
-
-use crate::util::values::quantities;
+use woodward_model::util::values::quantities;
 
 /// A fault to simulate in one service.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SimulatedFault {
+pub(crate) struct SimulatedFault {
     /// The path as the user wrote it, until it is resolved to the full path.
     pub path: String,
     /// The kind of fault.
@@ -22,7 +21,7 @@ pub struct SimulatedFault {
 
 /// The kinds of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FaultKind {
+pub(crate) enum FaultKind {
     /// The service exits on its own.
     Exits(Exit),
     /// The service fails to start.

@@ -20,11 +20,11 @@ use woodward_engine::{
     Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, Output, PathId, Reason, ReqId, Time,
     Verb,
 };
+use woodward_host::record::events::external;
+use woodward_host::record::events::fact::{Extras, FactContext, FactLine};
+use woodward_model::plan::{Plan, WorkerPlan, outline};
 
 use super::fault::{FaultKind, SimulatedFault};
-use crate::plan::{Plan, WorkerPlan, outline};
-use crate::record::events::external;
-use crate::record::events::fact::{Extras, FactContext, FactLine};
 
 const EXEC_DELAY: Duration = Duration::from_millis(1);
 const READY_DELAY: Duration = Duration::from_millis(100);
@@ -38,7 +38,7 @@ const MAX_SETTLE_TIME: Duration = Duration::from_secs(3600);
 const MAX_STEPS: usize = 500_000;
 
 /// A tree that runs on a virtual clock.
-pub struct World<'p> {
+pub(crate) struct World<'p> {
     plan: &'p Plan,
     workers: HashMap<Key, &'p spec::Worker>,
     engine: Engine,

@@ -26,14 +26,14 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal, raise};
 use tokio::task::JoinHandle;
+use woodward_host::os::sidecar::{self, Manager, Process};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn_blocking;
+use woodward_model::util::values::quantities;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
 
 use super::installed::daemon_of;
 use super::this_program;
-use crate::os::sidecar::{self, Manager, Process};
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn_blocking;
-use crate::util::values::quantities;
 
 /// How often to poll a unit that has no main process, or that an operator has stopped.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ const EXIT_RESTARTED: u8 = 79;
 
 /// Run a systemd service as a child of a tree
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Name of the unit
     #[arg(value_name = "UNIT")]
     unit: String,
@@ -80,13 +80,13 @@ pub(crate) enum UnitExit {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
     if args.mount {
-        return runtime.block_on(crate::tools::mount::main(args.unit.as_ref(), args.end));
+        return runtime.block_on(crate::mount::main(args.unit.as_ref(), args.end));
     }
     let ended = runtime.block_on(async {
         if args.end {

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::unistd::geteuid;
+use woodward_formats::units::{Scope, escape};
+use woodward_host::settings::boot;
+use woodward_model::plan::{Plan, accounts};
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::systemd::user_timeout;
 
 use super::search_path::unit_directories;
 use super::systemctl::Manager;
-use crate::plan::{Plan, accounts};
-use crate::runtime::systemd::user_timeout;
-use crate::settings::boot;
-use crate::units::{Scope, escape};
-use crate::util::atomic_file;
-use crate::util::report::{Code, Failure};
 
 const SHARED: &str = "woodward.service";
 const TEMPLATE: &str = "woodward@.service";
@@ -78,7 +78,7 @@ impl BootUnit {
         let manager = Manager::new(scope, None);
         let mut directory = manager.unit_directory().ok()?;
 
-        let usual = crate::settings::home().map(|home| home.join(".config/systemd/user"));
+        let usual = woodward_host::settings::home().map(|home| home.join(".config/systemd/user"));
         let is_searched = || {
             let unit_path = manager
                 .systemctl(&["show", "--property=UnitPath", "--value"], [])
@@ -147,7 +147,7 @@ impl BootUnit {
     /// Returns the variables of this process that the unit needs in order to find the same
     /// directories.
     pub(crate) fn directory_variables(&self) -> Vec<(&'static str, String)> {
-        let home = crate::settings::home().unwrap_or_default();
+        let home = woodward_host::settings::home().unwrap_or_default();
         let is_needed = |(name, value): &(&str, String)| match *name {
             "XDG_CONFIG_HOME" => {
                 self.scope == Scope::User
@@ -274,10 +274,10 @@ impl BootUnit {
         }
 
         let text = match (self.scope, self.is_shared()) {
-            (Scope::System, true) => include_str!("../../../units/woodward.service"),
-            (Scope::System, false) => include_str!("../../../units/woodward@.service"),
-            (Scope::User, true) => include_str!("../../../units/user/woodward.service"),
-            (Scope::User, false) => include_str!("../../../units/user/woodward@.service"),
+            (Scope::System, true) => include_str!("../included/units/woodward.service"),
+            (Scope::System, false) => include_str!("../included/units/woodward@.service"),
+            (Scope::User, true) => include_str!("../included/units/user/woodward.service"),
+            (Scope::User, false) => include_str!("../included/units/user/woodward@.service"),
         };
         let program = std::env::current_exe().map_err(|error| {
             Failure::new(Code::Failed, format!("cannot find the woodward executable: {error}"))

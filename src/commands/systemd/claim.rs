@@ -6,7 +6,7 @@
 //!
 //! | | is visible through | gives way to |
 //! |---|---|---|
-//! | The unit of a tree | its start job, and then its [claim](crate::runtime::systemd::claim) | a woodward or another unit that runs the tree |
+//! | The unit of a tree | its start job, and then its [claim](woodward_runtime::systemd::claim) | a woodward or another unit that runs the tree |
 //! | `woodward run` | the file `TREE.starting`, and then its daemon | a unit that runs the tree or has a start job |
 //!
 //! If both start at once, as at boot, the unit wins: it waits until `run` has decided.
@@ -15,16 +15,17 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_formats::units::Scope;
+use woodward_host::os::{clock, procfs};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_runtime::systemd::claim;
+use woodward_server::control::client::Client;
+use woodward_server::control::places::Host;
+use woodward_server::control::target;
+use woodward_server::daemon::existing::{is_in_unit, keeper_of, own_unit, unit_of_process};
+
 use super::installed::{Installed, runtime_directory};
-use crate::control::client::Client;
-use crate::control::places::Host;
-use crate::control::target;
-use crate::daemon::existing::{is_in_unit, keeper_of, own_unit, unit_of_process};
-use crate::os::{clock, procfs};
-use crate::plan::ChildPath;
-use crate::runtime::systemd::claim;
-use crate::units::Scope;
-use crate::util::report::{Code, Failure, print_stderr};
 
 /// How long a unit waits for a `woodward run` that is starting. It is well below systemd's start
 /// timeout.
@@ -262,6 +263,7 @@ fn manager_runtime(scope: Scope) -> PathBuf {
 
 /// Creates the directory of `file`, and returns whether it exists.
 fn create_parent(file: &Path) -> bool {
-    file.parent()
-        .is_some_and(|parent| crate::util::atomic_file::create_public_directory(parent).is_ok())
+    file.parent().is_some_and(|parent| {
+        woodward_model::util::atomic_file::create_public_directory(parent).is_ok()
+    })
 }

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use crate::safe_path;
-use crate::util::report::{Code, Failure};
+use woodward_model::safe_path;
+use woodward_model::util::report::{Code, Failure};
 
 /// Check that no other account has redirected the sources of credentials
 #[derive(clap::Args)]

@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use crate::os;
-use crate::plan::Identity;
-use crate::util::report::{Code, Failure};
+use woodward_host::os;
+use woodward_model::plan::Identity;
+use woodward_model::util::report::{Code, Failure};
 
 /// Create missing directories
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// User that owns the directories
     #[arg(long)]
     user: Option<String>,
@@ -25,7 +25,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units directories`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let identity =
         Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
     let made = os::make_directories(&args.directories, &identity, args.mode);

@@ -19,9 +19,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::report::print_stderr;
+
 use super::installed::UnitTexts;
 use super::systemctl::Manager;
-use crate::util::report::print_stderr;
 
 /// Returns whether enabling the unit with this text starts a tree at boot.
 pub(crate) fn is_entry(text: &str) -> bool {

@@ -10,17 +10,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use woodward_formats::units::forecast::Model;
+use woodward_formats::units::native::reserved_variables::{PREFIX, RENAME_FLAG, is_reserved};
+use woodward_formats::units::read::Loaded;
+use woodward_formats::units::service::COPIES_PREFIX;
+use woodward_formats::units::{Scope, escape};
+use woodward_host::os::sidecar;
+use woodward_model::safe_path;
+use woodward_model::tree::service::environment_file;
+use woodward_model::util::atomic_file::{self, PRIVATE};
+use woodward_model::util::report::print_stderr;
+
 use super::installed::runtime_directory;
-use crate::os::sidecar;
-use crate::safe_path;
-use crate::tree::service::environment_file;
-use crate::units::forecast::Model;
-use crate::units::native::reserved_variables::{PREFIX, RENAME_FLAG, is_reserved};
-use crate::units::read::Loaded;
-use crate::units::service::COPIES_PREFIX;
-use crate::units::{Scope, escape};
-use crate::util::atomic_file::{self, PRIVATE};
-use crate::util::report::print_stderr;
 
 /// The exit status of a failure. systemd would ignore a usual one if it is in `SuccessExitStatus=`.
 const FAILED: u8 = 254;

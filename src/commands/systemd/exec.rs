@@ -8,17 +8,17 @@ use std::convert::Infallible;
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use crate::os::sidecar::CANNOT_EXECUTE;
-use crate::units::read::quoting;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::CollectMap;
+use woodward_formats::units::read::quoting;
+use woodward_host::os::sidecar::CANNOT_EXECUTE;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::CollectMap;
 
 /// Execute a command, expanding variables as systemd does
 ///
 /// An argument $NAME is split into words, respecting quotes. ${NAME} is replaced in
 /// place, and $$ is a dollar sign. Trees from `woodward units import` use this command.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Set NAME unless it is already set
     #[arg(long, value_name = "NAME=VALUE")]
     default: Vec<OsString>,
@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 /// Replaces this process with the command. Returns only on an error.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let environment = environment(args)?;
     let value = |name: &str| Ok::<_, Infallible>(environment.get(name).cloned());
     let (program, rest) =

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use crate::plan::{Identity, LogFile, WorkerPlan};
-use crate::record;
-use crate::util::report::{Code, Failure};
+use woodward_host::record;
+use woodward_model::plan::{Identity, LogFile, WorkerPlan};
+use woodward_model::util::report::{Code, Failure};
 
 /// Create a log file and its directory
 #[derive(clap::Args)]

@@ -1,40 +1,41 @@
 //! Working with a live systemd: installing and packaging units, and the helper programs that units
 //! run.
 //!
-//! [`crate::units`] only renders and parses unit files. The helper programs are hidden commands of
+//! [`woodward_formats::units`] only renders and parses unit files. The helper programs are hidden commands of
 //! the woodward binary, so each defines its own arguments.
 
-pub mod admission;
-pub mod attend;
+pub(crate) mod admission;
+pub(crate) mod attend;
 pub(crate) mod boot_unit;
 pub(crate) mod claim;
 pub(crate) mod credentials;
-pub mod directories;
+pub(crate) mod directories;
 pub(crate) mod enablement;
 pub(crate) mod environment;
-pub mod exec;
-pub mod generator;
+pub(crate) mod exec;
+pub(crate) mod generator;
 pub(crate) mod installed;
 pub(crate) mod log_file;
 pub(crate) mod needrestart;
-pub mod package;
+pub(crate) mod package;
 pub(crate) mod pipe;
 pub(crate) mod program;
-pub mod ready;
+pub(crate) mod ready;
 pub(crate) mod root_environment;
-pub mod search_path;
+pub(crate) mod search_path;
 pub(crate) mod started;
-pub mod systemctl;
-pub mod unit_dir;
+pub(crate) mod systemctl;
+pub(crate) mod unit_dir;
 
-use crate::plan::Plan;
-use crate::units::template::Misfit;
-use crate::units::{Options, Rendering};
-use crate::util::diagnostic::Diagnostic;
 use std::path::PathBuf;
 
+use woodward_formats::units::template::Misfit;
+use woodward_formats::units::{Options, Rendering};
+use woodward_model::plan::Plan;
+use woodward_model::util::diagnostic::Diagnostic;
+
 /// A tree together with the units rendered from it.
-pub struct Rendered {
+pub(crate) struct Rendered {
     /// The plan read from the tree file.
     pub plan: Plan,
     /// The options that the tree was rendered with.
@@ -47,10 +48,10 @@ pub struct Rendered {
     /// for it.
     pub warnings: Vec<Diagnostic>,
     /// The facts that decide whether the units may be installed.
-    pub admission: crate::tree::Admission,
+    pub admission: woodward_model::tree::Admission,
 }
 
 /// Returns the path of the running woodward binary.
-pub fn this_program() -> PathBuf {
+pub(crate) fn this_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| PathBuf::from("/usr/bin/woodward"))
 }

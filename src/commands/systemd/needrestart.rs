@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
+use woodward_formats::units::Scope;
+use woodward_model::util::report::print_stderr;
+
 use super::boot_unit;
 use super::installed::{Installed, Role};
-use crate::units::Scope;
-use crate::util::report::print_stderr;
 
 /// woodward's own packages install the same file.
 const FILE: &str = "/etc/needrestart/conf.d/woodward.conf";
@@ -23,7 +24,7 @@ pub(crate) fn exempt_placeholders(units: &Installed) {
         return;
     }
 
-    match boot_unit::write(file, include_str!("../../../units/needrestart.conf"), 0o644) {
+    match boot_unit::write(file, include_str!("../included/units/needrestart.conf"), 0o644) {
         Ok(()) => print_stderr(format_args!(
             "wrote {FILE}, so that needrestart does not restart whole trees"
         )),

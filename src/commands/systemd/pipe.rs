@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::os::sidecar::{self, Passing, Side, State};
-use crate::util::report::{Code, Failure, print_stderr};
+use woodward_host::os::sidecar::{self, Passing, Side, State};
+use woodward_model::util::report::{Code, Failure, print_stderr};
 
 /// Execute a command that opens /dev/stdout or /dev/stderr
 #[derive(clap::Args)]

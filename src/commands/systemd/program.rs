@@ -4,9 +4,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::plan::accounts;
-use crate::units::{Options, Rendering, Section, Unit, escape};
-use crate::util::diagnostic::{Diagnostic, Severity};
+use woodward_formats::units::{Options, Rendering, Section, Unit, escape};
+use woodward_model::plan::accounts;
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
 
 /// Returns a warning about the first unit that runs woodward as a user who has no access to it.
 pub(crate) fn warning(rendering: &Rendering, options: &Options) -> Option<Diagnostic> {

@@ -8,11 +8,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use nix::unistd::geteuid;
-
-use crate::os::sidecar;
-use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::units::native::reserved_variables::{FROM_SYSTEMD, PREFIX};
-use crate::util::report::print_stderr;
+use woodward_formats::units::native::reserved_variables::{FROM_SYSTEMD, PREFIX};
+use woodward_host::os::sidecar;
+use woodward_model::plan::programs::{self, DEFAULT_PATH};
+use woodward_model::util::report::print_stderr;
 
 /// Execute a command with the variables that its unit hides from root
 #[derive(clap::Args)]

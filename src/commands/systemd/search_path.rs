@@ -6,17 +6,18 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest;
+use woodward_formats::units::native::spelled;
+use woodward_formats::units::read::keys;
+use woodward_formats::units::read::load::Entry;
+use woodward_formats::units::read::specifiers::Name;
+use woodward_formats::units::read::{SearchPath, UnitGraph};
+use woodward_formats::units::{Release, Scope};
+use woodward_model::util::input::{self, limits};
+use woodward_model::util::report::{Code, Failure};
+
 use super::installed::UnitTexts;
 use super::unit_dir::file_error;
-use crate::units::manifest;
-use crate::units::native::spelled;
-use crate::units::read::keys;
-use crate::units::read::load::Entry;
-use crate::units::read::specifiers::Name;
-use crate::units::read::{SearchPath, UnitGraph};
-use crate::units::{Release, Scope};
-use crate::util::input::{self, limits};
-use crate::util::report::{Code, Failure};
 
 /// The system manager's unit search path, highest priority first.
 const SYSTEM_UNIT_DIRS: &[&str] = &[
@@ -75,7 +76,7 @@ pub(super) fn unit_directories(
 
 /// The units to read, and the systemd instance that they are meant for.
 #[derive(clap::Args)]
-pub struct UnitSelection {
+pub(crate) struct UnitSelection {
     /// Unit files, directories, or names of units on this host
     #[arg(value_name = "UNIT")]
     units: Vec<PathBuf>,
@@ -209,7 +210,7 @@ impl UnitSelection {
 /// Returns the existing unit files that the tree's units in `own` would hide, because systemd uses
 /// the first file that it finds with each name. Files of the same tree do not count. The search
 /// path is taken below `root`.
-pub fn shadowed_units<'n>(
+pub(crate) fn shadowed_units<'n>(
     scope: Scope,
     root: &Path,
     own: &Path,

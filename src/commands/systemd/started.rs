@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use crate::util::report::{Code, Failure};
+use woodward_model::util::report::{Code, Failure};
 
 /// Record that a service has started in this run of its tree
 #[derive(clap::Args)]

@@ -7,14 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::runtime::systemd::properties::UnitProperties;
-use crate::units::{Release, Scope};
-use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
 use std::collections::BTreeSet;
 
+use woodward_formats::units::{Release, Scope};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_runtime::systemd::properties::UnitProperties;
+
 /// A systemd instance, or the unit directories below another root where systemd is not running.
-pub struct Manager {
+pub(crate) struct Manager {
     scope: Scope,
     root: Option<PathBuf>,
 }
@@ -117,12 +118,12 @@ impl Manager {
 }
 
 /// Turns unit names into systemctl patterns, in which a template matches all its instances.
-pub fn unit_patterns(names: &[&str]) -> Vec<String> {
+pub(crate) fn unit_patterns(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| name.replace("@.", "@*.")).collect()
 }
 
 /// Returns this host's systemd release, or [`Release::OLDEST`] if systemd is not installed.
-pub fn host_release() -> Release {
+pub(crate) fn host_release() -> Release {
     let out = Command::new("systemctl").arg("--version").output();
     let text = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned()).unwrap_or_default();
     parse_release(&text).unwrap_or_default()

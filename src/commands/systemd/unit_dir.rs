@@ -9,21 +9,24 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest::{
+    self, File, Found, HandsOff, KeptOptions, Manifest, Step, What,
+};
+use woodward_formats::units::private_environment;
+use woodward_model::tree;
+use woodward_model::util::atomic_file::{Access, Staged, hidden_temporary};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::CollectMap;
+
 use super::installed::UnitTexts;
-use crate::tree;
-use crate::units::manifest::{self, File, Found, HandsOff, KeptOptions, Manifest, Step, What};
-use crate::units::private_environment;
-use crate::util::atomic_file::{Access, Staged, hidden_temporary};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::CollectMap;
 
 /// The hint for recovering from a lost manifest.
-pub const LOST_MANIFEST_HINT: &str =
+pub(crate) const LOST_MANIFEST_HINT: &str =
     "run `woodward units install TREE` for each tree to list its units again";
 
 /// A directory of units, which may also contain units that woodward did not generate. Only one
 /// process at a time may change it.
-pub struct UnitDir {
+pub(crate) struct UnitDir {
     dir: PathBuf,
     manifest: Manifest,
     /// The options to record once the files have been replaced.
@@ -226,7 +229,7 @@ impl UnitDir {
 /// Fails if any step would overwrite or remove a file that was edited manually or belongs to
 /// something else. The error lists all such files. `force` overrides this, except for the files of
 /// another tree.
-pub fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
+pub(crate) fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut yields = true;
     for (step, hands_off) in steps.iter().filter_map(|step| Some((step, step.hands_off.as_ref()?)))
@@ -254,7 +257,7 @@ pub fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Fa
 }
 
 /// Explains why woodward must not change a file.
-pub fn describe_conflict(hands_off: &HandsOff) -> String {
+pub(crate) fn describe_conflict(hands_off: &HandsOff) -> String {
     match hands_off {
         HandsOff::Stranger(what) => what.clone(),
         HandsOff::ByHand => "it was edited manually".to_owned(),
@@ -317,7 +320,7 @@ fn sync(dir: &Path) -> Result<(), Failure> {
 }
 
 /// Builds the error for a failed file operation. A permission error gets its own exit code.
-pub fn file_error(what: &str, path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn file_error(what: &str, path: &Path, error: &io::Error) -> Failure {
     let denied = error.kind() == ErrorKind::PermissionDenied;
     let code = if denied { Code::NotPermitted } else { Code::Failed };
     Failure::new(

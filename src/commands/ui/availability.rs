@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use woodward_host::record::analysis::availability::{Availability, Figures, Share};
+use woodward_host::record::format::{about, clock as time_of_day, day, is_within, leaf};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::compact;
+
 use super::style::{Style, WIDTH, wrap};
-use crate::plan::ChildPath;
-use crate::record::analysis::availability::{Availability, Figures, Share};
-use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::compact;
 
 /// The maximum number of causes listed.
 const MAX_CAUSES: usize = 8;
@@ -17,7 +18,7 @@ const MAX_INSTANCES: usize = 10;
 /// Formats one page for each tree, or for the requested child.
 ///
 /// `zone` is the UTC offset in seconds at the start of the period.
-pub fn pages(found: &Availability, zone: i32, style: Style) -> Vec<String> {
+pub(crate) fn pages(found: &Availability, zone: i32, style: Style) -> Vec<String> {
     let mut pages = Vec::new();
     let mut rest = found.rows.as_slice();
     while let Some(top) = rest.first() {
@@ -150,9 +151,10 @@ fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::analysis::availability::{Replay, availability};
+    use woodward_host::record::events::fact::FactLine;
+
     use super::*;
-    use crate::record::analysis::availability::{Replay, availability};
-    use crate::record::events::fact::FactLine;
 
     #[test]
     fn the_page_fits_the_width_and_shows_the_causes() {

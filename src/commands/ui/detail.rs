@@ -1,21 +1,22 @@
 //! Formats the details of one child: its state, command, settings, last runs and last lines of
 //! output.
 
+use woodward_host::record::Line;
+use woodward_host::record::analysis::condition::{Condition, Status};
+use woodward_host::record::format::{self, leaf};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::values::durations::compact;
+use woodward_model::util::values::shell_quote;
+use woodward_model::util::values::timestamps::Timestamp;
+use woodward_server::control::api::{Run, Shown};
+
 use super::page;
 use super::style::{Style, blanks, paragraph, wrap};
-use crate::control::api::{Run, Shown};
-use crate::record::Line;
-use crate::record::analysis::condition::{Condition, Status};
-use crate::record::format::{self, leaf};
-use crate::record::state::ChildState;
-use crate::record::view::{Kind, State};
-use crate::util::values::durations::compact;
-use crate::util::values::shell_quote;
-use crate::util::values::timestamps::Timestamp;
 
 /// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]
-pub struct RenderContext {
+pub(crate) struct RenderContext {
     /// The current time, in milliseconds since the Unix epoch.
     pub now: u64,
     /// Returns the UTC offset in seconds at a given time.
@@ -31,7 +32,7 @@ const VALUE_COLUMN: usize = 14;
 
 /// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a
 /// service.
-pub fn format_detail(
+pub(crate) fn format_detail(
     shown: &Shown,
     status: Option<Status<'_>>,
     subtree: &str,
@@ -188,9 +189,10 @@ fn format_log_lines(row: &ChildState, lines: &[Line], context: RenderContext) ->
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::view::{Failure, Health, Row};
+    use woodward_server::control::api::Memory;
+
     use super::*;
-    use crate::control::api::Memory;
-    use crate::record::view::{Failure, Health, Row};
     use crate::ui::style::WIDTH;
 
     const NOW: u64 = 1_795_230_800_000;
@@ -269,8 +271,8 @@ mod tests {
         let context =
             RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
-        let row = &crate::record::state::samples::typed(shown.rows[0].to_row());
-        let verdict = &crate::record::analysis::condition::RowCondition::new(
+        let row = &woodward_host::record::state::samples::typed(shown.rows[0].to_row());
+        let verdict = &woodward_host::record::analysis::condition::RowCondition::new(
             Condition::Starting,
             "It is starting.",
         );

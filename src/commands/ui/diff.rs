@@ -1,9 +1,9 @@
 //! Formats the difference between two texts, like `diff -u`.
 
 use similar::{ChangeTag, TextDiff};
+use woodward_model::util::secrets::hide;
 
 use super::style::{Colour, Style};
-use crate::util::secrets::hide;
 
 /// The number of unchanged lines shown around a change.
 const CONTEXT_LINES: usize = 3;

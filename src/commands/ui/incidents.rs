@@ -1,11 +1,12 @@
 //! Renders the output of `woodward incidents`.
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::incidents::{Incident, Incidents, Kind, Outcome};
+use woodward_host::record::format::{self, printable};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::tenths;
+
 use super::style::{Colour, Style, WIDTH, wrap};
-use crate::os::clock;
-use crate::record::analysis::incidents::{Incident, Incidents, Kind, Outcome};
-use crate::record::format::{self, printable};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::tenths;
 
 /// The width of the column of times and labels.
 const MARGIN: usize = 10;

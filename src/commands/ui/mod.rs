@@ -2,25 +2,25 @@
 //! `top`.
 
 #[cfg(feature = "full")]
-pub mod availability;
+pub(crate) mod availability;
 #[cfg(feature = "full")]
-pub mod cluster;
-pub mod detail;
+pub(crate) mod cluster;
+pub(crate) mod detail;
 #[cfg(feature = "full")]
-pub mod diff;
+pub(crate) mod diff;
 #[cfg(feature = "full")]
 pub(crate) mod incidents;
-pub mod page;
+pub(crate) mod page;
 #[cfg(feature = "full")]
-pub mod plan;
+pub(crate) mod plan;
 pub(crate) mod problems;
-pub mod progress;
+pub(crate) mod progress;
 #[cfg(feature = "full")]
-pub mod story;
-pub mod style;
-pub mod svg;
+pub(crate) mod story;
+pub(crate) mod style;
+pub(crate) mod svg;
 #[cfg(test)]
 pub(crate) mod tests;
 #[cfg(feature = "top")]
-pub mod top;
+pub(crate) mod top;
 pub(crate) mod waits;

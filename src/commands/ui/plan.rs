@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use woodward_engine::forecast::{CrashEffect, crash_effects};
 use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor};
+use woodward_host::record::format;
+use woodward_model::plan::failing;
+use woodward_model::plan::outline;
+use woodward_model::plan::patience::{self, Patience};
+use woodward_model::plan::{ChildPath, LeftOut, Plan, Probe, WorkerPlan};
+use woodward_model::tree::Known;
+use woodward_model::util::secrets::{hide, hide_arguments, hide_value};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::show;
+use woodward_model::util::values::list_first;
 
 use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
-use crate::plan::failing;
-use crate::plan::outline;
-use crate::plan::patience::{self, Patience};
-use crate::plan::{ChildPath, LeftOut, Plan, Probe, WorkerPlan};
-use crate::record::format;
-use crate::tree::Known;
-use crate::util::secrets::{hide, hide_arguments, hide_value};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::show;
-use crate::util::values::list_first;
 
 /// The width of the `wave` column, which precedes the IDs.
 const WAVE_WIDTH: usize = 6;
@@ -61,7 +61,7 @@ enum Group {
 }
 
 /// Formats the plan of a whole tree.
-pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
+pub(crate) fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     let child_width = id_column_width(&plan.tree.root, 0).clamp(20, 30);
     let mut formatter = PlanFormatter {
         plan,
@@ -382,7 +382,9 @@ impl PlanFormatter<'_> {
         let hooks =
             workers.filter_map(|worker| Some((&worker.path, worker.before_kill.as_ref()?.within)));
         let hooks: Vec<String> = hooks
-            .map(|(path, within)| format!("{path} (up to {})", crate::record::format::span(within)))
+            .map(|(path, within)| {
+                format!("{path} (up to {})", woodward_host::record::format::span(within))
+            })
             .collect();
         if !hooks.is_empty() {
             self.text += &wrap_indented(&format!("before_kill: {}", hooks.join(", ")), 2);
@@ -435,9 +437,9 @@ impl PlanFormatter<'_> {
 
 /// Returns the next five due times of a schedule.
 pub(crate) fn next_runs(
-    schedule: &crate::plan::schedule::Schedule,
+    schedule: &woodward_model::plan::schedule::Schedule,
 ) -> impl Iterator<Item = i64> + '_ {
-    schedule.upcoming((crate::os::clock::wall() / 1000).cast_signed()).take(5)
+    schedule.upcoming((woodward_host::os::clock::wall() / 1000).cast_signed()).take(5)
 }
 
 /// Returns the longest time that stopping the tree can take, or `None` if it has no limit.

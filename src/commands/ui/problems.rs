@@ -1,11 +1,14 @@
 //! Formats the list of open problems and the silences for `status` and `top`.
 
+use woodward_host::record::analysis::problems::{
+    OpenProblem, ProblemList, Severity, Silence, name_first,
+};
+use woodward_host::record::format::printable;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::{compact, remaining};
+
 use super::page::clause;
 use super::style::{Colour, Style, wrap};
-use crate::record::analysis::problems::{OpenProblem, ProblemList, Severity, Silence, name_first};
-use crate::record::format::printable;
-use crate::util::sort::StableSort;
-use crate::util::values::durations::{compact, remaining};
 
 /// The most problems that a page lists, unless all are requested.
 const MAX_PROBLEMS: usize = 10;
@@ -162,7 +165,7 @@ mod tests {
             "{text}"
         );
     }
-    use crate::record::analysis::condition::{ProblemKind, RowFault};
+    use woodward_host::record::analysis::condition::{ProblemKind, RowFault};
 
     #[test]
     fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {

@@ -10,17 +10,20 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::control::offline::{self, RowBuilder};
-use crate::control::places::Kept;
-use crate::control::target;
-use crate::record::events::fact::FactLine;
-use crate::record::format;
-use crate::record::view::State;
-use crate::util::report::{Code, Failure};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::format;
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::offline::{self, RowBuilder};
+use woodward_server::control::places::Kept;
+use woodward_server::control::target;
 
 /// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what`
 /// is neither.
-pub fn read_history(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
+pub(crate) fn read_history(
+    what: &Path,
+    state: Option<&Path>,
+) -> Result<Option<Vec<FactLine>>, Failure> {
     let kept = if what.is_dir() {
         Some(Kept { history: Some(what.to_owned()), run: None })
     } else if what.exists() {
@@ -39,7 +42,7 @@ pub fn read_history(what: &Path, state: Option<&Path>) -> Result<Option<Vec<Fact
 }
 
 /// Replays a history, and keeps the status rows as of the latest event.
-pub struct HistoryReplay {
+pub(crate) struct HistoryReplay {
     zone: fn(u64) -> i32,
     day: String,
     steps: usize,

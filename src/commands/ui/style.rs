@@ -2,11 +2,11 @@
 
 use std::io::IsTerminal;
 
-use crate::record::format::printable;
-use crate::util::{layout, report};
+use woodward_host::record::format::printable;
+use woodward_model::util::{layout, report};
 
 /// The default width of the output, in columns.
-pub const WIDTH: usize = 80;
+pub(crate) const WIDTH: usize = 80;
 
 /// The non-ASCII characters that woodward prints, each with its ASCII replacement.
 const ASCII_FALLBACKS: [(char, &str); 12] = [
@@ -26,7 +26,7 @@ const ASCII_FALLBACKS: [(char, &str); 12] = [
 
 /// The capabilities of the output device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Style {
+pub(crate) struct Style {
     /// Whether non-ASCII symbols and lines can be shown.
     pub unicode: bool,
     /// Whether ANSI colors can be shown.
@@ -35,7 +35,7 @@ pub struct Style {
 
 /// The colors of the output. Each has one meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Colour {
+pub(crate) enum Colour {
     /// A service that is up.
     Green,
     /// A service that has completed successfully.
@@ -122,7 +122,7 @@ impl Style {
 }
 
 /// Replaces the contents of the terminal with `text`.
-pub fn redraw(text: &str) {
+pub(crate) fn redraw(text: &str) {
     let text = report::for_stdout(text);
     // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
     let over = || format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
@@ -137,7 +137,7 @@ pub fn redraw(text: &str) {
 /// Wraps `text` into lines of at most `width` columns, breaking at spaces where possible.
 /// Control characters are neutralized, so that text from a service or an operator cannot control
 /// the terminal.
-pub fn wrap(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let words: Vec<_> = text.split_whitespace().map(printable).collect();
     layout::wrap(&words.join(" "), width)
 }
@@ -157,7 +157,7 @@ pub(crate) fn indented(text: &str, indent: usize) -> String {
 }
 
 /// Returns the number of terminal columns that `text` occupies.
-pub fn width(text: &str) -> usize {
+pub(crate) fn width(text: &str) -> usize {
     // Looking up each character is slow, and nearly all text consists of printable ASCII
     // characters.
     if text.as_bytes().iter().all(|byte| (b' '..=b'~').contains(byte)) {
@@ -167,7 +167,7 @@ pub fn width(text: &str) -> usize {
 }
 
 /// Returns `n` spaces.
-pub fn blanks(n: usize) -> String {
+pub(crate) fn blanks(n: usize) -> String {
     " ".repeat(n)
 }
 

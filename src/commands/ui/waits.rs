@@ -1,9 +1,9 @@
 //! Renders the operations that wait for busy services.
 
-use crate::os::clock;
-use crate::record::format::{self, printable};
-use crate::record::waits::OpenWait;
-use crate::util::values::timestamps::Timestamp;
+use woodward_host::os::clock;
+use woodward_host::record::format::{self, printable};
+use woodward_host::record::waits::OpenWait;
+use woodward_model::util::values::timestamps::Timestamp;
 
 /// The most services that are named for one operation.
 const MAX_NAMED: usize = 10;

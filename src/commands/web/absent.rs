@@ -10,19 +10,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Report};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{ChildState, Wanted};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
+use woodward_model::util::values::timestamps::Timestamp;
+use woodward_server::control::offline::LastKnown;
 
 use super::history::Histories;
-use crate::control::offline::LastKnown;
-use crate::os::clock;
-use crate::record::analysis::condition::{Condition, Report};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::is_within;
-use crate::record::state::{ChildState, Wanted};
-use crate::record::view::{Kind, State};
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
-use crate::util::values::timestamps::Timestamp;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);

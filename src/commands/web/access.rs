@@ -25,13 +25,13 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64ct::{Base64, Encoding};
 use serde::Deserialize;
+use woodward_host::net::renewed::Reloadable;
+use woodward_host::os::procfs;
+use woodward_model::util::report::{Code, Failure};
 
 use super::accounts::{Accounts, Role};
 use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
-use crate::net::renewed::Reloadable;
-use crate::os::procfs;
-use crate::util::report::{Code, Failure};
 
 /// The header in which the page sends its session's token with every request.
 const TOKEN_HEADER: &str = "x-woodward-token";
@@ -40,7 +40,7 @@ const SECRET_HEADER: &str = "x-woodward-secret";
 
 /// The way in which users log in.
 #[derive(Debug)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// Anyone with the printed link logs in as the user who started the console.
     Link {
         /// The secret key in the link.
@@ -54,7 +54,7 @@ pub enum Entry {
 
 /// A reverse proxy that authenticates users itself.
 #[derive(Debug)]
-pub struct Proxy {
+pub(crate) struct Proxy {
     /// The header in which the proxy sends the user name.
     pub header: HeaderName,
     /// The shared secret that authenticates the proxy. It is reread when its file changes.
@@ -63,7 +63,7 @@ pub struct Proxy {
 
 /// The configuration and state that decide who may use the console.
 #[derive(Debug)]
-pub struct Access {
+pub(crate) struct Access {
     login_mode: Entry,
     proxy: Option<Proxy>,
     /// The host names under which browsers may reach the console, in lowercase.
@@ -77,7 +77,7 @@ pub struct Access {
 
 /// An authenticated user.
 #[derive(Clone, Debug)]
-pub struct Visitor {
+pub(crate) struct Visitor {
     /// The user name.
     pub name: String,
     /// The user's role.
@@ -91,7 +91,7 @@ pub struct Visitor {
 /// The credentials that the login page sends.
 #[derive(Deserialize)]
 #[serde(untagged)]
-pub enum Login {
+pub(crate) enum Login {
     /// A login with the printed link.
     Key {
         /// The key from the link.
@@ -108,7 +108,7 @@ pub enum Login {
 
 /// An error response that rejects a request.
 #[derive(Debug)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     status: StatusCode,
     problem: Failure,
 }
@@ -120,7 +120,7 @@ impl IntoResponse for Refusal {
 }
 
 /// Returns an error response with this status.
-pub fn refused(status: StatusCode, problem: Failure) -> Refusal {
+pub(crate) fn refused(status: StatusCode, problem: Failure) -> Refusal {
     Refusal { status, problem }
 }
 
@@ -432,7 +432,7 @@ fn has_token(headers: &HeaderMap, session: &Session) -> bool {
 }
 
 /// Generates the key for the login link. It is valid for one run of the console.
-pub fn new_key() -> String {
+pub(crate) fn new_key() -> String {
     random_secret()
 }
 

@@ -19,17 +19,16 @@ use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use serde::Serialize;
-
-use crate::settings::file;
-use crate::util::atomic_file::{self, Access, Staged};
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
-use crate::util::values::encoding;
+use woodward_host::settings::file;
+use woodward_model::util::atomic_file::{self, Access, Staged};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::values::encoding;
 
 /// What a user may do. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
+pub(crate) enum Role {
     /// May view everything.
     Viewer,
     /// May also start, stop, restart, hold and release services, move failover groups and drain
@@ -48,8 +47,10 @@ impl Role {
     pub fn read(text: &str) -> Result<Role, String> {
         let found = Role::ALL.into_iter().find(|(name, _)| *name == text);
         found.map(|(_, role)| role).ok_or_else(|| {
-            let near =
-                crate::util::values::nearest(text, Role::ALL.into_iter().map(|(name, _)| name));
+            let near = woodward_model::util::values::nearest(
+                text,
+                Role::ALL.into_iter().map(|(name, _)| name),
+            );
             let near = near.map(|name| format!(", did you mean \"{name}\"?")).unwrap_or_default();
             format!("unknown role \"{text}\"{near}; allowed: viewer, operator, admin")
         })
@@ -68,7 +69,7 @@ impl Role {
 /// An error in reading or changing the accounts. It has one line for each error in the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct AccountsError(String);
+pub(crate) struct AccountsError(String);
 
 /// One line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +82,7 @@ struct Account {
 
 /// The accounts file, with a cache of its contents.
 #[derive(Debug)]
-pub struct Accounts {
+pub(crate) struct Accounts {
     file: PathBuf,
     /// The version of the file that was read last, and the accounts in effect. The version is
     /// `None` if the file was missing or inaccessible.
@@ -159,7 +160,7 @@ impl Accounts {
 
 /// Returns the default path of the accounts file: under `/etc` for root, and in the user's
 /// configuration directory otherwise.
-pub fn usual() -> PathBuf {
+pub(crate) fn usual() -> PathBuf {
     let own =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || own("HOME").map(|home| home.join(".config"));
@@ -170,7 +171,7 @@ pub fn usual() -> PathBuf {
 
 /// Adds an account, or replaces the one with this name. Without a password, the user can only log
 /// in through a proxy.
-pub fn add(
+pub(crate) fn add(
     file: &Path,
     name: &str,
     role: Role,
@@ -198,7 +199,7 @@ pub(crate) fn list(file: &Path) -> Result<Vec<(String, Role, bool)>, AccountsErr
 }
 
 /// Removes an account. Returns `false` if it did not exist.
-pub fn remove(file: &Path, name: &str) -> Result<bool, AccountsError> {
+pub(crate) fn remove(file: &Path, name: &str) -> Result<bool, AccountsError> {
     update_line(file, name, None)
 }
 

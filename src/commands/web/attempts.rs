@@ -10,10 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
-
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
-use crate::util::task::{spawn, spawn_blocking};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{spawn, spawn_blocking};
 
 /// The delay after a wrong password.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);
@@ -23,7 +22,7 @@ type ClientLocks = HashMap<(String, IpAddr), Arc<Turn<()>>>;
 
 /// The throttle for login attempts.
 #[derive(Clone, Debug)]
-pub struct LoginThrottle {
+pub(crate) struct LoginThrottle {
     verifications: Arc<Semaphore>,
     client_locks: Arc<Mutex<ClientLocks>>,
 }

@@ -6,24 +6,23 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::control::offline::{self, LastKnown};
-use crate::control::places::Host;
-use crate::control::stored_output;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::Line;
-use crate::record::analysis::availability::{self, Asked};
-use crate::record::analysis::incidents::{
+use woodward_host::os::clock;
+use woodward_host::record::Line;
+use woodward_host::record::analysis::availability::{self, Asked};
+use woodward_host::record::analysis::incidents::{
     self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query,
 };
-use crate::record::analysis::why::{Known, explain};
-use crate::record::events::fact::FactLine;
-use crate::record::format::is_within;
-use crate::record::output::stores::Store;
-use crate::runtime::recovery::applied::Source;
-use crate::util::report::{Code, Failure};
-use crate::util::values::shell_quote;
+use woodward_host::record::analysis::why::{Known, explain};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::format::is_within;
+use woodward_host::record::output::stores::Store;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::shell_quote;
+use woodward_runtime::recovery::applied::Source;
+use woodward_server::control::offline::{self, LastKnown};
+use woodward_server::control::places::Host;
+use woodward_server::control::stored_output;
 
 /// The endpoints that a history can answer.
 pub(super) const ENDPOINTS: &[&str] =
@@ -66,7 +65,7 @@ impl Histories {
     fn start_command(&self, tree: &str) -> Option<String> {
         let kept = self.host.kept(self.state.as_deref());
         let history = kept.get(tree).and_then(|kept| kept.history.as_deref());
-        if history.is_some_and(crate::os::pacemaker::has_started_last_run) {
+        if history.is_some_and(woodward_host::os::pacemaker::has_started_last_run) {
             return Some(format!("woodward cluster start {tree}"));
         }
 

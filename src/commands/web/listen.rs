@@ -14,11 +14,10 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-
-use crate::net::counted::Counted;
-use crate::util::quota::{Quota, descriptor_limit};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
+use woodward_host::net::counted::Counted;
+use woodward_model::util::quota::{Quota, descriptor_limit};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
 
 /// The time limit for a TLS handshake, or without TLS for the beginning of the first request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,12 +31,12 @@ const MAX_PER_ADDRESS: u64 = 4096;
 static CONNECTIONS: Quota<Option<IpAddr>> = Quota::new();
 
 /// A connection, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// The address of a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Peer(pub SocketAddr);
+pub(crate) struct Peer(pub SocketAddr);
 
 impl Connected<IncomingStream<'_, Connections>> for Peer {
     fn connect_info(stream: IncomingStream<'_, Connections>) -> Peer {
@@ -46,14 +45,14 @@ impl Connected<IncomingStream<'_, Connections>> for Peer {
 }
 
 /// A listener that yields connections once their TLS handshake, if any, is complete.
-pub struct Connections {
+pub(crate) struct Connections {
     local_address: SocketAddr,
     ready: mpsc::Receiver<(Box<dyn Stream>, SocketAddr)>,
 }
 
 /// The paths of a TLS certificate and its private key.
 #[derive(Clone, Debug)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// The PEM file with the certificate, followed by its chain.
     pub certificate: PathBuf,
     /// The PEM file with the private key.
@@ -156,11 +155,11 @@ mod tls {
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
     use tokio_rustls::rustls::crypto::ring;
+    use woodward_host::net::renewed::Reloadable;
+    use woodward_host::net::tls::real::{certificates, private_key};
+    use woodward_model::util::report::print_stderr;
 
     use super::{Certificate, Stream, TcpStream, io};
-    use crate::net::renewed::Reloadable;
-    use crate::net::tls::real::{certificates, private_key};
-    use crate::util::report::print_stderr;
 
     /// Accepts TLS 1.2 and 1.3 connections with the configured certificate.
     #[derive(Clone)]

@@ -27,24 +27,24 @@ use serde_json::json;
 use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Report, Status};
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Health, Row};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
+use woodward_server::control::api::{ChildUsage, Daemon, Dropped, requests};
+use woodward_server::control::client::{self, Answers, Endpoint};
+use woodward_server::control::places::Host;
 
 use super::absent::AbsentTrees;
 use super::history::{Histories, Stored};
 use super::is_unsupported;
 use super::past::{self, Sample, UsageHistory};
 use super::problems::AllProblems;
-use crate::control::api::{ChildUsage, Daemon, Dropped, requests};
-use crate::control::client::{self, Answers, Endpoint};
-use crate::control::places::Host;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::{Condition, Report, Status};
-use crate::record::format::is_within;
-use crate::record::state::ChildState;
-use crate::record::view::{Health, Row};
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);
@@ -58,7 +58,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Tracks the daemons of this host and broadcasts their status to the open pages.
 #[derive(Debug)]
-pub struct Live {
+pub(crate) struct Live {
     socket: Option<PathBuf>,
     host: Host,
     frames: broadcast::Sender<Bytes>,
@@ -526,7 +526,7 @@ fn daemon_exited(socket: &Path) -> Failure {
         Code::NoDaemon,
         format!("cannot reach the daemon at {}: it has exited", socket.display()),
     )
-    .hint(crate::os::pacemaker::hint_or(
+    .hint(woodward_host::os::pacemaker::hint_or(
         "start it with `woodward run` or `systemctl start woodward`",
     ))
 }
@@ -623,7 +623,7 @@ mod tests {
         let live = Live::new(None, host.clone(), None);
         small_daemon(dir.path(), "one");
         drop(UnixListener::bind(&killed).unwrap());
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         let found = client::look(None, &host).await.unwrap();
         assert_eq!(found.endpoints.len(), 1);
         assert!(!live.have_daemons_changed(&found).await, "no daemon is back yet");

@@ -12,6 +12,18 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http_body_util::channel::{Channel, SendError, Sender};
+use woodward_host::record::Line;
+use woodward_host::record::format::is_within;
+use woodward_host::record::log_search::filter::{Filter, Options};
+use woodward_host::record::log_search::search::StreamKey;
+use woodward_host::record::output::stores::Store;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::{boxed, spawn, spawn_blocking};
+use woodward_server::control::api::{Dropped, requests};
+use woodward_server::control::client::{self, Answers, Endpoint};
+use woodward_server::control::log_search::{self, LastLines, Sources};
+use woodward_server::control::stored_output::History;
+use woodward_server::control::{comes_after, target};
 
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,18 +33,6 @@ use tokio::task::JoinSet;
 use super::history::Stored;
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
-use crate::control::api::{Dropped, requests};
-use crate::control::client::{self, Answers, Endpoint};
-use crate::control::log_search::{self, LastLines, Sources};
-use crate::control::stored_output::History;
-use crate::control::{comes_after, target};
-use crate::record::Line;
-use crate::record::format::is_within;
-use crate::record::log_search::filter::{Filter, Options};
-use crate::record::log_search::search::StreamKey;
-use crate::record::output::stores::Store;
-use crate::util::report::{Code, Failure};
-use crate::util::task::{boxed, spawn, spawn_blocking};
 
 const DEFAULT_LINES: usize = 1000;
 /// The most lines that one search returns.

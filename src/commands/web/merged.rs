@@ -13,17 +13,16 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-
-use crate::control::client::{self, Endpoint, encode};
-use crate::control::{comes_after, json_lines_response};
-use crate::record::Line;
-use crate::record::analysis::availability::Availability;
-use crate::record::analysis::incidents::Incidents;
-use crate::record::events::fact::FactLine;
-use crate::record::events::steady::steady;
-use crate::util::report::Failure;
-use crate::util::sort::StableSort;
-use crate::util::task::{boxed, spawn};
+use woodward_host::record::Line;
+use woodward_host::record::analysis::availability::Availability;
+use woodward_host::record::analysis::incidents::Incidents;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::steady::steady;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::{boxed, spawn};
+use woodward_server::control::client::{self, Endpoint, encode};
+use woodward_server::control::{comes_after, json_lines_response};
 
 /// How often an idle stream checks that its user is still logged in.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +31,7 @@ const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_LINES: usize = 10;
 
 /// A query that is sent to several daemons.
-pub struct MergedQuery<'q> {
+pub(crate) struct MergedQuery<'q> {
     /// The endpoint, relative to `/v1`.
     pub address: &'q str,
     /// The query parameters, without `follow`.

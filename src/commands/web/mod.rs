@@ -21,22 +21,22 @@
 #[cfg(feature = "web")]
 mod absent;
 #[cfg(feature = "web")]
-pub mod access;
+pub(crate) mod access;
 #[cfg(feature = "web")]
-pub mod accounts;
+pub(crate) mod accounts;
 #[cfg(feature = "web")]
 mod attempts;
 #[cfg(feature = "web")]
 pub(crate) mod history;
 #[cfg(feature = "web")]
-pub mod listen;
+pub(crate) mod listen;
 #[cfg(feature = "web")]
-pub mod live;
+pub(crate) mod live;
 #[cfg(feature = "web")]
 mod logs;
 #[cfg(feature = "web")]
 mod merged;
-pub mod metrics;
+pub(crate) mod metrics;
 #[cfg(feature = "web")]
 mod page;
 #[cfg(feature = "web")]
@@ -46,10 +46,10 @@ mod problems;
 mod relay;
 pub(crate) mod router;
 #[cfg(feature = "web")]
-pub mod server;
+pub(crate) mod server;
 #[cfg(feature = "web")]
 mod sessions;
 #[cfg(feature = "web")]
 mod streams;
 
-use crate::control::client::is_unsupported;
+use woodward_server::control::client::is_unsupported;

@@ -49,7 +49,7 @@ const ASSETS: &[(&str, &str)] = assets![
 ];
 
 /// Returns the response for a static file, or 304 if the browser's copy is current.
-pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
+pub(crate) fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
     let (_, text) = ASSETS.iter().find(|(own, _)| *own == name)?;
     let kind = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",

@@ -9,14 +9,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use serde::Serialize;
-
-use crate::control::api::ChildUsage;
-use crate::os::cgroups::usage::Waited;
-use crate::plan::ChildPath;
-use crate::util::sync::Locked;
+use woodward_host::os::cgroups::usage::Waited;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sync::Locked;
+use woodward_server::control::api::ChildUsage;
 
 /// The interval between two samples.
-pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of samples kept per child, which covers an hour.
 const MAX_SAMPLES: usize = 120;
 
@@ -25,7 +24,7 @@ const MAX_AGE: u64 = 3_600_000;
 
 /// The resource usage of a child at one moment, in the form that the page expects.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// The time, in milliseconds since 1970 (UTC).
     pub at: u64,
     /// The generation. Counters start from zero in each one.
@@ -55,7 +54,7 @@ impl Sample {
 
 /// The recent samples of each child, by path.
 #[derive(Debug, Default)]
-pub struct UsageHistory(Mutex<HashMap<String, VecDeque<Sample>>>);
+pub(crate) struct UsageHistory(Mutex<HashMap<String, VecDeque<Sample>>>);
 
 impl UsageHistory {
     /// Adds a sample for each child, and forgets the children that were removed. A tree that
@@ -90,8 +89,9 @@ impl UsageHistory {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::os::cgroups::usage::Usage;
+
     use super::*;
-    use crate::os::cgroups::usage::Usage;
 
     #[test]
     fn an_hour_of_samples_is_kept_for_existing_children() {

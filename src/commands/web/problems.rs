@@ -4,15 +4,15 @@
 //! status.
 
 use serde::Serialize;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::analysis::problems::{OpenProblem, ProblemList, Silence};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::client::Endpoint;
 
 use super::is_unsupported;
-use crate::control::client::Endpoint;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::Report;
-use crate::record::analysis::problems::{OpenProblem, ProblemList, Silence};
-use crate::util::report::Failure;
-use crate::util::sort::StableSort;
 
 /// The open problems of several trees, worst first, and their silences.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

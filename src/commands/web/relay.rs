@@ -11,19 +11,19 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::actions;
+use woodward_server::control::api::{Up, requests};
+use woodward_server::control::client::{self, Answers, Endpoint, IntoRoute, encode};
 
 use super::access::{Refusal, refused};
 use super::accounts::Role;
 use super::merged::{MergedQuery, successes_or_first_error};
-use crate::control::actions;
-use crate::control::api::{Up, requests};
-use crate::control::client::{self, Answers, Endpoint, IntoRoute, encode};
-use crate::record::format::is_within;
-use crate::util::report::{Code, Failure};
 
 /// An endpoint that the console forwards.
 #[derive(Debug)]
-pub struct Route {
+pub(crate) struct Route {
     method: Method,
     /// The path relative to `/v1`. A trailing slash means that the path of a child follows.
     address: &'static str,
@@ -118,7 +118,7 @@ const MERGED_ENDPOINTS: &[&str] =
     &["status", "up", "events", "logs", "usage", "availability", "strips", "incidents"];
 
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
-pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
+pub(crate) fn route(method: &Method, address: &str) -> Option<&'static Route> {
     ROUTES.iter().find(|route| {
         let fits = if route.address.ends_with('/') {
             address.strip_prefix(route.address).is_some_and(|path| !path.is_empty())
@@ -131,7 +131,7 @@ pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
 
 /// Sends a request to the right daemon and streams its response. An endless stream ends when the
 /// user loses access.
-pub async fn relay(
+pub(crate) async fn relay(
     route: &Route,
     address: &str,
     query: Vec<(String, String)>,
@@ -293,7 +293,7 @@ pub(super) fn runs_path(endpoint: &Endpoint, about: &str) -> bool {
 }
 
 /// Previews an apply on every daemon, without changing anything.
-pub async fn changes(endpoints: &[Endpoint]) -> Value {
+pub(crate) async fn changes(endpoints: &[Endpoint]) -> Value {
     let mut all = Vec::new();
     let daemons: Vec<&Endpoint> =
         endpoints.iter().filter(|endpoint| !endpoint.daemon.is_for_units()).collect();
@@ -346,7 +346,7 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Failure> {
 
 /// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for
 /// a login.
-pub fn error_response(problem: Failure) -> Refusal {
+pub(crate) fn error_response(problem: Failure) -> Refusal {
     let status = match problem.code {
         Code::Usage => StatusCode::BAD_REQUEST,
         Code::NoDaemon | Code::TryAgain => StatusCode::SERVICE_UNAVAILABLE,

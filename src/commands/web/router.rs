@@ -5,10 +5,9 @@ use axum::extract::ConnectInfo;
 use hyper::server::conn::http1::Builder;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-
-use crate::net::Stream;
-use crate::net::server::serve;
-use crate::util::task::spawn;
+use woodward_host::net::Stream;
+use woodward_host::net::server::serve;
+use woodward_model::util::task::spawn;
 
 /// Answers the requests on `stream` in a task of its own. Handlers can extract `client` as
 /// [`ConnectInfo`].

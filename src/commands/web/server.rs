@@ -23,6 +23,11 @@ use axum::routing::{get, post};
 use axum::serve::Listener;
 use axum::{Extension, Json, Router};
 use serde_json::json;
+use woodward_host::record::analysis::condition::Report;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_server::control::client::Answers;
+use woodward_server::control::request_size::read_within_limits;
 
 use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, is_from_browser, refused};
 use super::accounts::Role;
@@ -32,11 +37,6 @@ use super::logs::LogQuery;
 use super::router::serve_client;
 use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
-use crate::control::client::Answers;
-use crate::control::request_size::read_within_limits;
-use crate::record::analysis::condition::Report;
-use crate::util::report::{Code, Failure};
-use crate::util::task::{spawn, spawn_blocking};
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no
 /// framing.
@@ -54,7 +54,7 @@ struct Console {
 type HandlerResult = Result<Response, Refusal>;
 
 /// Serves the console until the program exits.
-pub async fn serve(
+pub(crate) async fn serve(
     mut connections: Connections,
     access: Access,
     live: Arc<Live>,
@@ -246,7 +246,7 @@ async fn session(
     let body = Json(json!({
         "name": visitor.name, "role": visitor.role, "token": session.token,
         "accounts": console.access.has_accounts(), "woodward": env!("CARGO_PKG_VERSION"),
-        "remote": crate::control::target::redirection().is_some(),
+        "remote": woodward_server::control::target::redirection().is_some(),
     }));
     match cookie {
         Some(cookie) => ([(header::SET_COOKIE, cookie)], body).into_response(),
@@ -404,6 +404,6 @@ async fn ask_history(
 }
 
 /// Returns whether only this host can connect to the address.
-pub fn is_loopback(listen: SocketAddr) -> bool {
+pub(crate) fn is_loopback(listen: SocketAddr) -> bool {
     listen.ip().is_loopback()
 }

@@ -12,11 +12,10 @@ use std::sync::Mutex;
 
 use blake2::{Blake2s256, Digest};
 use serde::{Deserialize, Serialize};
-
-use crate::os::clock;
-use crate::util::atomic_file::{self, PRIVATE};
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
+use woodward_host::os::clock;
+use woodward_model::util::atomic_file::{self, PRIVATE};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
 
 /// A session expires when it has not been used for this many milliseconds.
 const SESSION_LIFETIME: u64 = 12 * 3_600_000;
@@ -28,7 +27,7 @@ const MAX_SESSIONS: usize = 1000;
 
 /// The session of a logged-in user.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Session {
+pub(crate) struct Session {
     /// The user name.
     pub name: String,
     /// The hash of the cookie.
@@ -57,7 +56,7 @@ struct Stored {
 
 /// All sessions.
 #[derive(Debug, Default)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     /// The sessions by the hash of their cookie.
     all: Mutex<HashMap<String, Session>>,
     file: Option<PathBuf>,
@@ -162,7 +161,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
 }
 
 /// Returns 32 random bytes in hexadecimal.
-pub fn random_secret() -> String {
+pub(crate) fn random_secret() -> String {
     let mut bytes = [0u8; 32];
     // Without randomness, no login may succeed. The panic fails only this request.
     assert!(getrandom::fill(&mut bytes).is_ok(), "cannot get random numbers from the kernel");
@@ -170,7 +169,7 @@ pub fn random_secret() -> String {
 }
 
 /// Compares two secrets in a time that does not depend on where they differ.
-pub fn constant_time_eq(one: &str, other: &str) -> bool {
+pub(crate) fn constant_time_eq(one: &str, other: &str) -> bool {
     let differ = one.bytes().zip(other.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differ) == 0
 }

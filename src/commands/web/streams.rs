@@ -21,10 +21,10 @@ use serde_json::json;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{sleep, timeout};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::sessions::random_secret;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The request header with which a page asks to poll a stream.
 pub(super) const POLL_HEADER: &str = "x-woodward-poll";

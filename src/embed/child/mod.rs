@@ -10,10 +10,10 @@ use std::fmt::{self, Debug};
 use std::time::Duration;
 
 use woodward_engine::spec::{self, Backoff, Exhausted, Restart, Shutdown, ShutdownOrigin};
+use woodward_model::plan::{Busy, Check, Health, Probe, WorkerPlan};
+use woodward_runtime::embedding::task::{Body, CHECK_PREFIX, CheckFn};
 
 use super::check::{Checks, Condition, box_check};
-use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
-use crate::runtime::embedding::task::{Body, CHECK_PREFIX, CheckFn};
 pub use planner::BuildError;
 pub(super) use planner::{to_branch, to_plan};
 pub(super) use task::{box_body, to_outcome};

@@ -2,11 +2,11 @@
 
 use woodward_engine::Key;
 use woodward_engine::spec::{self, AutoShutdown, Exhausted, Order, Restart, Shutdown, Strategy};
+use woodward_model::plan::{Check, Health, Plan, Probe, SupervisorPlan, WorkerPlan, outline};
+use woodward_runtime::embedding::branch::Branch;
+use woodward_runtime::embedding::task::Tasks;
 
 use super::{AnyChild, Child, Supervisor, Work};
-use crate::plan::{Check, Health, Plan, Probe, SupervisorPlan, WorkerPlan, outline};
-use crate::runtime::embedding::branch::Branch;
-use crate::runtime::embedding::task::Tasks;
 
 /// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
 ///

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::spec::{self, Shutdown};
+use woodward_model::plan::probe_options::MemoryMark;
+use woodward_model::plan::{Resources, Sandbox, WorkerPlan, accounts};
+use woodward_model::tree::{is_basic_variable, is_login_variable, is_private_variable};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::encoding;
 
 use super::{Child, Process, Service, Work};
-use crate::plan::probe_options::MemoryMark;
-use crate::plan::{Resources, Sandbox, WorkerPlan, accounts};
-use crate::tree::{is_basic_variable, is_login_variable, is_private_variable};
-use crate::util::sort::StableSort;
-use crate::util::values::encoding;
 
 impl Child<Process> {
     /// Creates a service from a program and its arguments. The program runs without a shell and
@@ -36,7 +36,8 @@ impl Child<Process> {
         id: impl Into<String>,
         command: impl IntoIterator<Item = I>,
     ) -> Service {
-        let inherited = crate::os::own_environment().filter(|(name, _)| !is_private_variable(name));
+        let inherited =
+            woodward_host::os::own_environment().filter(|(name, _)| !is_private_variable(name));
         let mut environment: Vec<_> = inherited.collect();
         environment.stable_sort();
         let plan = WorkerPlan {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::spec::Shutdown;
+use woodward_model::plan::{Output, Probe, WorkerPlan};
+use woodward_runtime::embedding::task::{Body, Outcome};
 
 use super::{Child, Routine, Task, Work};
 use crate::embed::Context;
-use crate::plan::{Output, Probe, WorkerPlan};
-use crate::runtime::embedding::task::{Body, Outcome};
 
 impl Child<Routine> {
     /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
-
-use crate::util::values::fnv1a;
+use woodward_model::util::values::fnv1a;
 
 /// The start of the line that marks a tree as imported. It is followed by a checksum of the text
 /// below that line.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use woodward_model::tree::fuzz::assert_is_toml;
+
 use super::{File, Input, Options, import};
-use crate::tree::fuzz::assert_is_toml;
 
 /// Checks that the files of an ACS deployment yield either errors or valid TOML.
-pub(crate) fn database(files: Vec<(String, Vec<u8>)>) {
+pub fn database(files: Vec<(String, Vec<u8>)>) {
     let mut input = Input::default();
     for (path, bytes) in BTreeMap::from_iter(files) {
         let file = File { path: path.clone(), shown: path.clone(), bytes };

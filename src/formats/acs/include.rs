@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use roxmltree::Node;
+use woodward_model::util::diagnostic::Report;
+use woodward_model::util::diagnostic::source::FileId;
+use woodward_model::util::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
+use woodward_model::util::sort::CollectMap;
 
 use super::File;
 use super::xml::{self, Element};
-use crate::util::diagnostic::Report;
-use crate::util::diagnostic::source::FileId;
-use crate::util::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
-use crate::util::sort::CollectMap;
 
 /// The namespace of XInclude, and that of its draft, which Xerces also accepts.
 const NAMESPACES: [&str; 2] =

@@ -11,14 +11,14 @@
 //! is any error, no tree is produced.
 
 mod existing;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod include;
-pub mod model;
+pub(crate) mod model;
 mod placement;
 mod project;
 mod read;
-pub(crate) mod scripts;
+pub mod scripts;
 mod summary;
 mod text;
 mod write;
@@ -26,8 +26,8 @@ mod xml;
 
 use std::collections::BTreeMap;
 
-use crate::util::diagnostic::{Diagnostic, Report};
-use crate::util::sort::CollectMap;
+use woodward_model::util::diagnostic::{Diagnostic, Report};
+use woodward_model::util::sort::CollectMap;
 
 pub use existing::{Hand, changes, hand};
 

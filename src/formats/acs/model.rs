@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::util::diagnostic::source::Span;
+use woodward_model::util::diagnostic::source::Span;
 
 /// A deployment as its files describe it.
 #[derive(Clone, Debug, Default)]
-pub struct Deployment {
+pub(crate) struct Deployment {
     /// The manager's record.
     pub manager: Manager,
     /// The containers, in the order of their file paths.
@@ -32,7 +32,7 @@ pub struct Deployment {
 
 /// The manager's record.
 #[derive(Clone, Debug)]
-pub struct Manager {
+pub(crate) struct Manager {
     /// How often the manager pings each container. After three misses in a row, it logs the
     /// container out.
     pub ping: Duration,
@@ -50,7 +50,7 @@ impl Default for Manager {
 
 /// The implementation language of a container, which determines the program that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lang {
+pub(crate) enum Lang {
     /// C++.
     Cpp,
     /// Java.
@@ -81,7 +81,7 @@ impl Lang {
 
 /// A container's record.
 #[derive(Clone, Debug)]
-pub struct Container {
+pub(crate) struct Container {
     /// The full name, with `/` as the separator.
     pub name: String,
     /// The implementation language, if the record specifies it.
@@ -104,7 +104,7 @@ pub struct Container {
 
 /// The host of a container, according to its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Host {
+pub(crate) enum Host {
     /// The record does not specify a host.
     Unsaid,
     /// The container may run on any host.
@@ -115,7 +115,7 @@ pub enum Host {
 
 /// A component's record.
 #[derive(Clone, Debug)]
-pub struct Component {
+pub(crate) struct Component {
     /// The full name, with `/` as the separator. A name with `*` stands for components that are
     /// created on request.
     pub name: String,
@@ -137,7 +137,7 @@ impl Component {
 
 /// A project of the ACS Command Center.
 #[derive(Clone, Debug, Default)]
-pub struct Project {
+pub(crate) struct Project {
     /// The ACS instance number.
     pub instance: Option<u8>,
     /// The host of the services, and of the containers that have no dedicated settings.
@@ -150,7 +150,7 @@ pub struct Project {
 
 /// A container of a project.
 #[derive(Clone, Debug)]
-pub struct ProjectContainer {
+pub(crate) struct ProjectContainer {
     /// The full name.
     pub name: String,
     /// The implementation language, if the project specifies it.
@@ -170,7 +170,7 @@ pub struct ProjectContainer {
 
 /// A services definition for the ACS services daemon.
 #[derive(Clone, Debug, Default)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// The ACS instance number.
     pub instance: Option<u8>,
     /// The host of the manager.

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use woodward_model::util::diagnostic::{Report, Severity};
+use woodward_model::util::sort::{CollectMap, StableSort};
+
 use super::existing;
 use super::model::{Component, Container, Deployment, Host, Lang, ProjectContainer};
 use super::{Options, model::Project};
-use crate::util::diagnostic::{Report, Severity};
-use crate::util::sort::{CollectMap, StableSort};
 
 /// The number of container ports per host: for instance 0, and for every other instance.
 const PORTS_PER_HOST: [usize; 2] = [500, 25];
@@ -596,7 +597,7 @@ fn warn_dangling_references(report: &mut Report, deployment: &Deployment) {
 }
 
 fn did_you_mean(name: &str, known: &BTreeSet<&str>) -> Option<String> {
-    crate::util::values::nearest(name, known.iter().copied())
+    woodward_model::util::values::nearest(name, known.iter().copied())
         .map(|known| format!("did you mean {known}?"))
 }
 

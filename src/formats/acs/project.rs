@@ -1,11 +1,12 @@
 //! Reads two optional files that specify hosts: a saved Command Center project, and a services
 //! definition for the services daemon. A project may contain passwords, which are never read.
 
+use woodward_model::util::diagnostic::Report;
+
 use super::File;
 use super::model::{Definition, Lang, Project, ProjectContainer};
 use super::read;
 use super::xml::{Attribute, Element};
-use crate::util::diagnostic::Report;
 
 const PROJECT_ATTRIBUTES: [&str; 2] = ["creator", "version"];
 const PROJECT_ELEMENTS: [&str; 16] = [

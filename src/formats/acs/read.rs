@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use woodward_model::util::diagnostic::Report;
+use woodward_model::util::sort::StableSort;
+
 use super::include::Loader;
 use super::model::{Component, Container, Deployment, Host, Lang, Manager};
 use super::xml::Element;
 use super::{File, Input};
-use crate::util::diagnostic::Report;
-use crate::util::sort::StableSort;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
 const CONTAINER_LEFT_TO_ACS: [&str; 5] =
@@ -95,7 +96,7 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
     deployment.strays.extend(strays.iter().map(|file| file.shown.clone()));
     if managers == 0 {
         let message = "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
-        report.without_span(crate::util::diagnostic::Severity::Warning, message);
+        report.without_span(woodward_model::util::diagnostic::Severity::Warning, message);
     }
     merge_duplicate_components(report, deployment);
 }

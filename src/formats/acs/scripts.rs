@@ -1,16 +1,16 @@
 //! The scripts that ACS trees call. An import writes them next to each tree.
 
 /// The name of their directory, as the tree's variable `scripts` has it.
-pub(crate) const DIRECTORY: &str = "acs-scripts";
+pub const DIRECTORY: &str = "acs-scripts";
 
 macro_rules! scripts {
     ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../../../supervisors/acs-scripts/", $name)))),*]
+        &[$(($name, include_str!(concat!("../included/supervisors/acs-scripts/", $name)))),*]
     };
 }
 
 /// The name and text of each file.
-pub(crate) const FILES: &[(&str, &str)] = scripts![
+pub const FILES: &[(&str, &str)] = scripts![
     "acs-acceptance",
     "acs-components",
     "acs-container",

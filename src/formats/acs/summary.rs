@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
+use woodward_model::util::values::pluralize;
+
 use super::model::Deployment;
 use super::placement::Placement;
-use crate::util::values::pluralize;
 
 /// The maximum number of autostart components that are listed by name. The rest are only counted.
 const MAX_SHOWN: usize = 30;

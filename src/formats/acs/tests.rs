@@ -1,8 +1,9 @@
 //! Tests of the import with the database layouts that real sites use.
 
+use woodward_model::tree::Severity;
+
 use super::model::{Host, Lang};
 use super::*;
-use crate::tree::Severity;
 
 /// Reads a deployment and returns it with its warnings. On failure, returns all errors and
 /// warnings.

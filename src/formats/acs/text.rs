@@ -5,8 +5,7 @@
 //! and the variants of Latin-1 is an error at its declaration.
 
 use encoding_rs::{ISO_8859_15, WINDOWS_1252, mem};
-
-use crate::util::values::encoding::{NOT_UTF_16, ZERO_BYTE, to_utf8};
+use woodward_model::util::values::encoding::{NOT_UTF_16, ZERO_BYTE, to_utf8};
 
 /// The reason why a file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]

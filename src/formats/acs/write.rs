@@ -6,13 +6,14 @@
 
 use std::fmt::Write;
 
+use woodward_model::util::values::durations::show;
+
 use super::existing;
 use super::model::Lang;
 use super::placement::{PlacedContainer, Placement};
-use crate::util::values::durations::show;
 
 /// The tree file from which the fixed text is copied.
-const TEMPLATE: &str = include_str!("../../../supervisors/acs-real.toml");
+const TEMPLATE: &str = include_str!("../included/supervisors/acs-real.toml");
 /// The comment that starts the template's check of the components, which follows the ACS services.
 const COMPONENTS_COMMENT: &str = "# A restart rarely repairs a component";
 /// The comment that starts the containers section of the template.

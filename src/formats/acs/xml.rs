@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use roxmltree::{Document, Error, Node, ParsingOptions};
+use woodward_model::util::diagnostic::Report;
+use woodward_model::util::diagnostic::source::{FileId, Source, Span};
+use woodward_model::util::input::limits::{Exceeded, XML_NODES};
+use woodward_model::util::input::xml::check_size;
 
 use super::text;
-use crate::util::diagnostic::Report;
-use crate::util::diagnostic::source::{FileId, Source, Span};
-use crate::util::input::limits::{Exceeded, XML_NODES};
-use crate::util::input::xml::check_size;
 
 /// Decodes a file and adds it to the report's sources. If it cannot be decoded, reports the error
 /// and returns `None`.
@@ -243,6 +243,6 @@ impl Element {
 
 /// Returns a hint that suggests the closest known name, if one is close enough.
 fn did_you_mean(name: &str, known: &[&str]) -> Option<String> {
-    crate::util::values::nearest(name, known.iter().copied())
+    woodward_model::util::values::nearest(name, known.iter().copied())
         .map(|known| format!("did you mean {known}?"))
 }

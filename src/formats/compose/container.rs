@@ -1,10 +1,11 @@
 //! Converts the container settings of a Compose service. A setting becomes a key of the tree's
 //! `container` table where such a key exists, and otherwise an option for the container runtime.
 
+use woodward_model::tree::syntax::write::{Node, list, string, table};
+
 use super::service::{SWARM_ONLY, Service, is_disabled};
 use super::yaml::Node as Yaml;
 use super::{Project, add_assignments, add_flag, merge, shell_word};
-use crate::tree::syntax::write::{Node, list, string, table};
 
 /// The keys that have a single value, each with its `docker run` flag.
 const SCALAR_FLAGS: &[(&str, &str)] = &[
@@ -65,7 +66,7 @@ const BOOLEAN_FLAGS: &[(&str, &str)] = &[
 
 /// The parts of a `container` table that several keys contribute to.
 #[derive(Default)]
-pub struct Run {
+pub(crate) struct Run {
     pub network: Option<String>,
     pub mounts: Vec<String>,
     pub ports: Vec<String>,
@@ -269,7 +270,7 @@ impl<'a> Project<'a> {
     /// Reports that `build` is not imported, and gives the command that builds the image.
     fn report_build(&mut self, service: &Service<'a>, build: &Yaml, image: &str) {
         let context = build.text_of("context").unwrap_or(".");
-        let directory = super::super::normalize(&self.host_file(context));
+        let directory = woodward_model::import::normalize(&self.host_file(context));
         let mut words = vec!["-t".to_owned(), image.to_owned()];
         if let Some(file) = build.text_of("dockerfile") {
             let local = directory.join(file).display().to_string();

@@ -1,13 +1,14 @@
 //! Converts `environment` and `env_file`. The tree refers to the files, and copies only the values
 //! that woodward would parse differently from Compose.
 
-use super::super::dotenv;
+use woodward_model::import::dotenv;
+use woodward_model::tree::syntax::write::{Node, list, string, table};
+use woodward_model::util::sort::CollectMap;
+
 use super::Project;
 use super::load::Variables;
 use super::service::Service;
 use super::yaml::Node as Yaml;
-use crate::tree::syntax::write::{Node, list, string, table};
-use crate::util::sort::CollectMap;
 
 impl<'a> Project<'a> {
     /// Sets `environment`, `environment_file` and `pass_environment`.
@@ -79,14 +80,15 @@ impl<'a> Project<'a> {
             return Some(format!("-{path}"));
         }
 
-        let read = super::super::text::read_with_bytes(&file).and_then(|(text, bytes)| {
-            let variables = if is_raw {
-                dotenv::read_raw(&text)
-            } else {
-                dotenv::read_after(&text, known, earlier)?
-            };
-            Ok(dotenv::mark_differences(variables, &bytes))
-        });
+        let read =
+            woodward_model::import::text::read_with_bytes(&file).and_then(|(text, bytes)| {
+                let variables = if is_raw {
+                    dotenv::read_raw(&text)
+                } else {
+                    dotenv::read_after(&text, known, earlier)?
+                };
+                Ok(dotenv::mark_differences(variables, &bytes))
+            });
         let variables = read.unwrap_or_else(|why| {
             self.report.note(
                 entry.place,

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::super::{Asked, dotenv, interpolation, normalize};
+use woodward_model::import::{Asked, dotenv, interpolation, normalize};
+use woodward_model::util::input::limits::{ERRORS, NESTING};
+use woodward_model::util::sort::CollectMap;
+
 use super::merge;
 use super::report::Report;
 use super::yaml::{self, Node as Yaml, Place, Value};
-use crate::util::input::limits::{ERRORS, NESTING};
-use crate::util::sort::CollectMap;
 
 /// The file names that Compose finds by default.
 const DEFAULT_FILES: [&str; 4] =
@@ -25,10 +26,10 @@ const OVERRIDE_FILES: [&str; 4] = [
 ];
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
-pub type Variables = BTreeMap<String, String>;
+pub(crate) type Variables = BTreeMap<String, String>;
 
 /// A project after its files have been merged.
-pub struct Loaded {
+pub(crate) struct Loaded {
     pub document: Yaml,
     pub name: String,
     /// The variables that `${NAME}` can refer to: those of the environment, and the others from
@@ -39,7 +40,7 @@ pub struct Loaded {
 }
 
 /// Loads the project of the requested file. The result is incomplete if `report` has errors.
-pub fn load(request: &Asked, report: &mut Report) -> Loaded {
+pub(crate) fn load(request: &Asked, report: &mut Report) -> Loaded {
     let directory = request.directory();
     let dotenv = read_variables(report, &default_env_file(&directory), &request.environment);
     let mut variables = dotenv.clone();

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use woodward_model::util::sort::CollectMap;
+
 use super::yaml::{Node, Tag, Value};
-use crate::util::sort::CollectMap;
 
 /// The top-level keys that map the user's names to definitions.
-pub const SECTIONS: [&str; 5] = ["services", "networks", "volumes", "secrets", "configs"];
+pub(crate) const SECTIONS: [&str; 5] = ["services", "networks", "volumes", "secrets", "configs"];
 /// The keys whose lists are another way to write a mapping.
 const ASSIGNMENTS: &[&str] =
     &["environment", "labels", "annotations", "sysctls", "networks", "depends_on"];
@@ -17,7 +18,7 @@ const ASSIGNMENTS: &[&str] =
 const LISTS: &[&str] = &["env_file", "label_file", "dns", "dns_opt", "dns_search", "tmpfs"];
 
 /// Converts each key of a file that has two forms to the one that the import reads.
-pub fn normalize(document: &mut Node) {
+pub(crate) fn normalize(document: &mut Node) {
     let sections =
         document.pairs_mut().iter_mut().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
     let definitions = sections.flat_map(|(_, section)| section.pairs_mut());
@@ -97,7 +98,7 @@ fn keep_last<T>(items: Vec<T>, identity: impl Fn(&T) -> Option<String>) -> Vec<T
 
 /// Merges `overlay` into `base`, which is the value at `path`. The values of `overlay` take
 /// precedence.
-pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
+pub(crate) fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
     let in_service = if let ["services", _, rest @ ..] = path { rest } else { &[] };
     let is_replaced = matches!(
         in_service,
@@ -138,7 +139,7 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
 }
 
 /// Removes the values that `!reset` has marked, and the list items that later ones replace.
-pub fn finish(document: &mut Node) {
+pub(crate) fn finish(document: &mut Node) {
     remove_resets(document);
     let services = document.get_mut("services").map(Node::pairs_mut).unwrap_or_default();
     for (key, node) in services.iter_mut().flat_map(|(_, service)| service.pairs_mut()) {
@@ -189,7 +190,7 @@ fn identity(key: &str, item: &Node) -> Option<String> {
 }
 
 /// Resolves the relative paths of an included file against `directory`.
-pub fn rebase_document(directory: &Path, document: &mut Node) {
+pub(crate) fn rebase_document(directory: &Path, document: &mut Node) {
     for (section, definitions) in document.pairs_mut() {
         for (_, definition) in definitions.pairs_mut() {
             match section.as_str() {
@@ -209,13 +210,13 @@ pub fn rebase_document(directory: &Path, document: &mut Node) {
 
 /// Returns whether a named volume is a directory of the host, whose path Compose resolves like that
 /// of a bind mount.
-pub fn is_bound_volume(volume: &Node) -> bool {
+pub(crate) fn is_bound_volume(volume: &Node) -> bool {
     volume.peek("driver_opts").and_then(|options| options.peek("o")?.peek_text()) == Some("bind")
 }
 
 /// Resolves the relative paths of a service against `directory`, which contains the file that
 /// defines the service.
-pub fn rebase_service(directory: &Path, service: &mut Node) {
+pub(crate) fn rebase_service(directory: &Path, service: &mut Node) {
     for (key, node) in service.pairs_mut() {
         if let ("build", Value::Map(build)) = (key.as_str(), &mut node.value) {
             if build.iter().all(|(name, _)| name != "context") {
@@ -245,7 +246,7 @@ pub fn rebase_service(directory: &Path, service: &mut Node) {
 }
 
 /// Returns whether a build context is a remote repository.
-pub fn is_url(context: &str) -> bool {
+pub(crate) fn is_url(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@")
 }
 

@@ -13,14 +13,15 @@ mod mounts;
 mod networks;
 mod report;
 mod service;
-pub(crate) mod words;
+pub mod words;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use super::{Asked, Imported, UniqueIds};
-use crate::tree::syntax::write::{Node, id, list, string};
+use woodward_model::import::{Asked, Imported, UniqueIds};
+use woodward_model::tree::syntax::write::{Node, id, list, string};
+
 use load::Loaded;
 use report::Report;
 use service::{Condition, Service};
@@ -35,7 +36,7 @@ const VOLUMES: &str = "volumes";
 /// means unset.
 #[derive(Clone, Default, serde::Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct ImageCheck {
+pub struct ImageCheck {
     test: Vec<String>,
     interval: u64,
     timeout: u64,
@@ -77,7 +78,7 @@ pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
 }
 
 /// Like [`import`], and also converts the health checks of the images that `read_image` knows.
-pub(crate) fn import_with_images(
+pub fn import_with_images(
     request: &Asked,
     runtime: &str,
     read_image: &dyn Fn(&str) -> Option<ImageCheck>,
@@ -112,7 +113,7 @@ pub(crate) fn import_with_images(
 
     let root = project.build_root();
     if project.report.errors.is_empty() {
-        Ok(Imported { text: super::render_tree(&root), ..project.report.out })
+        Ok(Imported { text: woodward_model::import::render_tree(&root), ..project.report.out })
     } else {
         Err(project.report.errors)
     }

@@ -1,10 +1,11 @@
 //! Converts the volumes, secrets and configs of a service.
 
+use woodward_model::tree::syntax::write::{Node, list};
+
 use super::container::Run;
 use super::service::Service;
 use super::yaml::Node as Yaml;
 use super::{Project, VOLUMES, add_assignments, add_flag, merge, shell_word};
-use crate::tree::syntax::write::{Node, list};
 
 /// A script that creates each of its arguments as a directory, unless something exists there.
 const CREATE_MISSING: &str = "for path; do [ -e \"$path\" ] || mkdir -p \"$path\"; done";
@@ -194,7 +195,9 @@ impl<'a> Project<'a> {
             for (option, value) in definition.assignments_of("driver_opts") {
                 let mut value = value.unwrap_or_default().to_owned();
                 if option == "device" && merge::is_bound_volume(definition) {
-                    value = super::super::normalize(&self.host_file(&value)).display().to_string();
+                    value = woodward_model::import::normalize(&self.host_file(&value))
+                        .display()
+                        .to_string();
                 }
                 add_flag(&mut options, "--opt", &format!("{option}={value}"));
             }
@@ -244,7 +247,7 @@ impl<'a> Project<'a> {
             let target = entry.text_of("target").unwrap_or(name);
             let directory = if target.starts_with('/') { "" } else { directory };
             run.mounts.push(format!("{}:{directory}{target}:ro", self.host_path(file)));
-            let source = crate::import::normalize(&self.host_file(file));
+            let source = woodward_model::import::normalize(&self.host_file(file));
             self.report.out.mounted_files.push(source);
         }
     }

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use woodward_model::tree::syntax::write::Node;
+use woodward_model::util::sort::StableSort;
+
 use super::container::Run;
 use super::service::{SWARM_ONLY, Service};
 use super::yaml::Node as Yaml;
 use super::{NETWORKS, Project, add_assignments, add_flag};
-use crate::tree::syntax::write::Node;
-use crate::util::sort::StableSort;
 
 impl<'a> Project<'a> {
     pub(super) fn convert_networks(

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::super::size::Totals;
-use super::super::{Imported, Remark, skipped_comment};
+use woodward_model::import::size::Totals;
+use woodward_model::import::{Imported, Remark, skipped_comment};
+
 use super::yaml::{Node as Yaml, Place};
 
 /// The hint for devices that are requested by capability, such as GPUs.
@@ -14,7 +15,7 @@ const UNSUPPORTED: &str = "this key or its value is not supported";
 const PATH_LENGTH: usize = 200;
 
 #[derive(Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// The names of the files that were read, for messages. [`Place::file`] is an index into this
     /// list.
     pub files: Vec<String>,

@@ -3,24 +3,25 @@
 
 use std::time::Duration;
 
-use super::super::{NO_AUTOSTART_NOTE, disable_autostart};
+use woodward_model::import::{NO_AUTOSTART_NOTE, disable_autostart};
+use woodward_model::tree::syntax::write::{Node, list, string, table};
+use woodward_model::util::values::{durations, quantities};
+
 use super::yaml::Node as Yaml;
 use super::{ImageCheck, Project, words};
-use crate::tree::syntax::write::{Node, list, string, table};
-use crate::util::values::{durations, quantities};
 
 /// The keys of `deploy` that only Docker Swarm uses.
 const SWARM_KEYS: [&str; 6] =
     ["mode", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
 /// The note for a key that only Docker Swarm uses.
-pub const SWARM_ONLY: &str =
+pub(crate) const SWARM_ONLY: &str =
     "this key is ignored, as in Compose, because only Docker Swarm uses it";
 /// The note for a service without `healthcheck` whose image cannot be read.
 const UNKNOWN_IMAGE: &str = "the image cannot be read on this host, so a HEALTHCHECK in it is not imported; pull or build the image, and import again";
 
 /// What a service waits for in another one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
+pub(crate) enum Condition {
     Started,
     Healthy,
     Completed,
@@ -36,7 +37,7 @@ enum Restart {
 }
 
 /// The definition of a service.
-pub struct Service<'a> {
+pub(crate) struct Service<'a> {
     pub name: &'a str,
     pub yaml: &'a Yaml,
     /// The path of the definition, for messages.
@@ -521,6 +522,6 @@ fn test_command(test: &[impl AsRef<str>]) -> Option<Vec<String>> {
 }
 
 /// Returns whether a `healthcheck` turns off the check of the image.
-pub fn is_disabled(check: &Yaml) -> bool {
+pub(crate) fn is_disabled(check: &Yaml) -> bool {
     check.boolean_of("disable") == Some(true) || check.texts_of("test") == ["NONE"]
 }

@@ -51,7 +51,7 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
 }
 
 /// Parses a Compose duration such as `1m30s`, `1.5s`, `500ms` or `90`.
-pub fn duration(text: &str) -> Option<Duration> {
+pub(crate) fn duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Some(Duration::from_secs(seconds));
     }

@@ -7,12 +7,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle};
-
-use crate::util::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
+use woodward_model::util::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
 
 /// A position in one of the files of a project.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub(crate) struct Place {
     /// The index of the file, in the order of reading.
     pub file: usize,
     /// The line number, or 0 for the whole file.
@@ -21,7 +20,7 @@ pub struct Place {
 
 /// How a value is merged over an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tag {
+pub(crate) enum Tag {
     #[default]
     Merge,
     /// `!override`: it replaces the earlier value.
@@ -42,7 +41,7 @@ enum Use {
 
 /// A YAML value and its position.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
+pub(crate) struct Node {
     pub place: Place,
     pub tag: Tag,
     pub value: Value,
@@ -51,7 +50,7 @@ pub struct Node {
 
 /// A YAML value. Numbers and booleans are kept as the text that Compose makes of them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Value {
+pub(crate) enum Value {
     #[default]
     Null,
     Text(String),
@@ -272,7 +271,7 @@ impl Extent {
 }
 
 /// Parses the documents of file number `file`, expanding their aliases and merge keys.
-pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
+pub(crate) fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
     let mut documents = Vec::new();
     // Each open collection has its anchor, and its entries so far. Keys and values alternate in a
     // mapping.

@@ -3,13 +3,14 @@
 
 use std::path::Path;
 
-use super::super::procfile::is_shell_word;
+use woodward_model::import::procfile::is_shell_word;
+use woodward_model::plan::programs;
+
 use super::{Asked, Line, Owner, Remark, first_word, home_of};
-use crate::plan::programs;
 
 /// Returns the owner of a crontab, with a note if the format had to be assumed.
 pub(super) fn detect(asked: &Asked, lines: &[Line<'_>]) -> (Owner, Option<Remark>) {
-    let directory = super::super::normalize(&asked.directory());
+    let directory = woodward_model::import::normalize(&asked.directory());
     let name = asked.file.file_name().unwrap_or_default().to_string_lossy();
     if directory == Path::new("/etc/cron.d")
         || (directory == Path::new("/etc") && name == "crontab")

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::import::{VARIABLE_CLOSE, VARIABLE_OPEN, text};
+use woodward_model::plan::schedule::fuzz::names_a_zone;
+use woodward_model::tree::syntax::write::HOST;
+
 use super::session::parse_environment;
 use super::{
     Asked, Calendar, Line, Owner, first_word, import_text, split_input, split_line, standard_times,
 };
-use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, text};
-use crate::plan::schedule::fuzz::names_a_zone;
-use crate::tree::syntax::write::HOST;
 
 /// Checks that a crontab, in both formats, yields either errors with a position or a tree with one
 /// job for each line. Each job must have a unique ID, the command of its line, and a valid
 /// schedule.
-pub(crate) fn crontab(data: &[u8]) {
+pub fn crontab(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     // With `HOME` set, the import looks up no user.
     let text = format!("HOME=/h\n{text}");
@@ -72,7 +73,7 @@ pub(crate) fn crontab(data: &[u8]) {
 }
 
 /// Checks that each variable of a `pam_env` file is read back unchanged from double quotes.
-pub(crate) fn environment_file(text: &str) {
+pub fn environment_file(text: &str) {
     for (name, value) in parse_environment(text) {
         assert_eq!(parse_environment(&format!("{name}=\"{value}\"\n")), [(name, value)].into());
     }

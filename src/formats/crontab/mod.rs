@@ -6,18 +6,19 @@
 //! * A job also gets the variables of cron's PAM session.
 
 mod format;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod names;
 mod session;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::size::Totals;
-use super::{Asked, Imported, Remark};
-use crate::plan::schedule::{Calendar, Expression, Zone};
-use crate::tree::syntax::write::{Node, id, list, string, table};
+use woodward_model::import::size::Totals;
+use woodward_model::import::{Asked, Imported, Remark};
+use woodward_model::plan::schedule::{Calendar, Expression, Zone};
+use woodward_model::tree::syntax::write::{Node, id, list, string, table};
+
 use crate::units::service::stop_process_group;
 use session::Session;
 
@@ -31,7 +32,7 @@ const WITHOUT_INPUT: &str = "\"$0\" -c \"$1\"";
 const RANGES: [(u32, u32); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 /// Whose crontab is imported.
-pub(crate) enum Owner {
+pub enum Owner {
     /// The owner is derived from the location and the contents of the file.
     Unknown,
     /// Each line names its user, as in `/etc/crontab`.
@@ -54,12 +55,12 @@ enum Line<'t> {
 }
 
 /// Converts a crontab into a tree, or returns all errors.
-pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String>> {
+pub fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String>> {
     import_text(
         asked,
         owner,
         Session::of_this_host(),
-        &super::text::read(&asked.file).map_err(|why| vec![why])?,
+        &woodward_model::import::text::read(&asked.file).map_err(|why| vec![why])?,
     )
 }
 
@@ -96,7 +97,11 @@ fn import_text(
     let note_unused = |out: &mut Imported, name: &str, place: &String| {
         let why = "no job uses this value, because a variable applies only to the jobs below it"
             .to_owned();
-        out.notes.push(Remark { place: place.clone(), what: super::abbreviate(name), why });
+        out.notes.push(Remark {
+            place: place.clone(),
+            what: woodward_model::import::abbreviate(name),
+            why,
+        });
     };
 
     for line in &lines {
@@ -104,14 +109,14 @@ fn import_text(
             Line::Variable { name: "LOGNAME", value, .. } => {
                 root.comments.push(format!(
                     "note: LOGNAME={}: cron ignores this line",
-                    super::abbreviate(value)
+                    woodward_model::import::abbreviate(value)
                 ));
             }
             Line::Variable { place, name, value } => {
                 if matches!(*name, "MAILTO" | "MAILFROM") && !value.is_empty() {
                     let why = "output goes to the log; to be alerted of failed runs, set `mail_to` in /etc/woodward/woodward.toml";
-                    let what = super::abbreviate(&format!("{name}={value}"));
-                    root.comments.push(super::skipped_comment(place, &what, why));
+                    let what = woodward_model::import::abbreviate(&format!("{name}={value}"));
+                    root.comments.push(woodward_model::import::skipped_comment(place, &what, why));
                     out.left.push(Remark { place: place.clone(), what, why: why.to_owned() });
                 }
                 variables.insert(*name, *value);
@@ -149,7 +154,7 @@ fn import_text(
         out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
     }
 
-    out.text = super::render_tree(&root);
+    out.text = woodward_model::import::render_tree(&root);
     Ok(out)
 }
 
@@ -265,7 +270,7 @@ fn convert(
     }
 
     let mut note = |why: &str| {
-        let what = super::abbreviate(&command);
+        let what = woodward_model::import::abbreviate(&command);
         out.notes.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
     };
     commands.push(command.clone());
@@ -335,8 +340,8 @@ fn convert(
     if entry.times != "@reboot" && starts_background_process(&command) {
         let why = "the job was imported, but its background processes are killed after it exits; \
                    a daemon must become a service that runs in the foreground";
-        let what = super::abbreviate(&command);
-        node.comments.push(super::skipped_comment(&entry.place, &what, why));
+        let what = woodward_model::import::abbreviate(&command);
+        node.comments.push(woodward_model::import::skipped_comment(&entry.place, &what, why));
         out.left.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
     }
     Ok(node)

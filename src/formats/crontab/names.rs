@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::tree::syntax::write::id;
+use woodward_model::tree::syntax::write::id;
 
 /// Returns a distinct ID for each command. It is the name of the program. If several jobs run that
 /// program, the word that best tells them apart follows, and then a number if necessary.

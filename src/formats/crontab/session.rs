@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::super::{Imported, Remark, text};
-use crate::tree::service::environment_file::values_of;
-use crate::tree::syntax::write::{Node, list, string, table};
-use crate::util::values::is_variable_name;
+use woodward_model::import::{Imported, Remark, text};
+use woodward_model::tree::service::environment_file::values_of;
+use woodward_model::tree::syntax::write::{Node, list, string, table};
+use woodward_model::util::values::is_variable_name;
 
 /// The variables that cron sets itself, whatever PAM has set.
 const SET_BY_CRON: [&str; 4] = ["HOME", "LOGNAME", "PATH", "SHELL"];

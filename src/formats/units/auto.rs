@@ -15,11 +15,11 @@
 use std::collections::BTreeMap;
 
 use woodward_engine::spec::{Children, Kind, Ready, Restart, Worker};
+use woodward_model::plan::{Plan, Probe, WorkerPlan, cut, outline};
+use woodward_model::util::sort::{CollectMap, StableSort};
 
 use super::occurrences::{self, Occurrence};
 use super::{Choice, Error, Mode, Options, Rendering, Section, Weight, native, refuse, supervised};
-use crate::plan::{Plan, Probe, WorkerPlan, cut, outline};
-use crate::util::sort::{CollectMap, StableSort};
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others
 /// are replaced.
@@ -283,8 +283,9 @@ fn restart_of(plan: &Plan, path: &str) -> Restart {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::tree;
+
     use super::*;
-    use crate::tree;
     use crate::units::{Deviates, Deviation, Unit, names};
 
     const TREE: &str = r#"

@@ -16,7 +16,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::util::values::{encoding, is_variable_name};
+use woodward_model::util::values::{encoding, is_variable_name};
 
 /// Escapes `%` as `%%`, for a value in which systemd expands specifiers.
 pub fn specifiers(text: &str) -> String {
@@ -62,7 +62,7 @@ pub fn word(text: &str) -> String {
 }
 
 /// Escapes words and joins them with spaces.
-pub fn words<'t>(words: impl IntoIterator<Item = &'t str>) -> String {
+pub(crate) fn words<'t>(words: impl IntoIterator<Item = &'t str>) -> String {
     words.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
@@ -76,7 +76,7 @@ pub fn command(prefix: &str, command: &[impl AsRef<str>]) -> String {
 
 /// Returns whether systemd accepts `text` as the program of a command. It must be an absolute path
 /// or a file name, without a prefix character, quotes, backslashes or control characters.
-pub fn is_program(text: &str) -> bool {
+pub(crate) fn is_program(text: &str) -> bool {
     let safe = !text.chars().any(|c| c.is_control() || is_noncharacter(c) || "\"'\\".contains(c));
     let name = !text.contains('/')
         && !text.starts_with(['-', '@', ':', '+', '!', '|'])
@@ -90,13 +90,13 @@ pub fn is_variable(name: &str, value: &str) -> bool {
 }
 
 /// Returns the line that sets a variable in a file for `EnvironmentFile=`.
-pub(crate) fn assignment(name: &str, value: &str) -> String {
+pub fn assignment(name: &str, value: &str) -> String {
     format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 /// Escapes a colon-separated search path. Relative directories are not allowed there and are left
 /// out.
-pub fn colons(path: &str) -> String {
+pub(crate) fn colons(path: &str) -> String {
     let directories = path.split(':').filter(|directory| directory.starts_with('/'));
     directories
         .map(|directory| specifiers(&directory.replace('\\', "\\\\")))
@@ -106,12 +106,12 @@ pub fn colons(path: &str) -> String {
 
 /// Escapes a directory name for `RuntimeDirectory=`, where a colon would introduce the name of a
 /// symbolic link.
-pub fn directory(name: &str) -> String {
+pub(crate) fn directory(name: &str) -> String {
     specifiers(&name.replace('\\', "\\\\").replace(':', "\\:"))
 }
 
 /// Returns the `file:` URL of a path, for `Documentation=`.
-pub fn address(path: &str) -> String {
+pub(crate) fn address(path: &str) -> String {
     let mut out = String::from("file:");
     for byte in path.bytes() {
         if byte.is_ascii_alphanumeric() || b"/._-~+:@".contains(&byte) {
@@ -144,12 +144,12 @@ pub fn shell(text: &str) -> String {
 }
 
 /// Quotes a command for an `sh` script.
-pub fn shell_words(command: &[impl AsRef<str>]) -> String {
+pub(crate) fn shell_words(command: &[impl AsRef<str>]) -> String {
     command.iter().map(|argument| shell(argument.as_ref())).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a timeout. Zero would mean "never" to systemd, so the minimum is one microsecond.
-pub fn time(time: Duration) -> String {
+pub(crate) fn time(time: Duration) -> String {
     let micros = time.as_micros().max(1);
     match (micros % 1_000_000, micros % 1000) {
         (0, _) => format!("{}s", micros / 1_000_000),

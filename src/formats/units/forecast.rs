@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use woodward_engine::spec::{Kind, Strategy, Tree};
+use woodward_model::util::sort::CollectMap;
 
 use super::native::followers::RESTART_WITH;
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
 use super::supervised::RunCommand;
-use crate::util::sort::CollectMap;
 
 /// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit,
 /// stop, reload or start, or applies them to the cgroup on `daemon-reload`.
@@ -149,7 +149,7 @@ impl Model {
     }
 
     /// Returns the unit with this name.
-    pub(crate) fn unit(&self, name: &str) -> Option<&Loaded> {
+    pub fn unit(&self, name: &str) -> Option<&Loaded> {
         self.units.get(name)
     }
 
@@ -160,7 +160,7 @@ impl Model {
 
     /// Returns the units that restart when `first` restart, including `first`. Each of the others
     /// comes with the dependency that it follows.
-    pub fn restarted(
+    pub(crate) fn restarted(
         &self,
         first: &BTreeSet<String>,
         up: &BTreeSet<String>,
@@ -200,7 +200,7 @@ impl Model {
 
     /// Sorts units into the order in which one transaction starts them. They stop in reverse order.
     /// Ties are sorted by name.
-    pub fn order(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
+    pub(crate) fn order(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
         let mut left: BTreeSet<String> = names.into_iter().collect();
         let mut before: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for name in &left {
@@ -246,7 +246,7 @@ impl Model {
 
 /// Returns the children that an apply restarts one at a time, by path, each with a name for its
 /// pool.
-pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
+pub fn pools(tree: &Tree) -> BTreeMap<String, String> {
     let mut pools = BTreeMap::new();
     let mut open = vec![(tree.id.to_string(), &tree.root)];
 
@@ -268,7 +268,7 @@ pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
 }
 
 /// Returns whether a unit runs to completion and does not remain active, as a scheduled job does.
-pub(crate) fn is_job(unit: &Loaded) -> bool {
+pub fn is_job(unit: &Loaded) -> bool {
     unit.text("Service", "Type", "") == "oneshot"
         && unit.text("Service", "RemainAfterExit", "no") != "yes"
 }
@@ -290,7 +290,7 @@ pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
 }
 
 /// Returns whether a change of this key takes effect only after a restart.
-pub fn takes_restart(section: &str, key: &str) -> bool {
+pub(crate) fn takes_restart(section: &str, key: &str) -> bool {
     match section {
         "Service" => !WITHOUT_RESTART.contains(&key),
         "Socket" => key != "ExecStartPre",
@@ -340,7 +340,7 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
 /// Predicts the effect of replacing the files `old` with `new`. `up` holds the active units, and
 /// `wanted` the inactive units that should be started. The `marked` units restart too, because
 /// their restart is pending from an earlier apply.
-pub(crate) fn forecast_with_pending(
+pub fn forecast_with_pending(
     old: &Model,
     new: &Model,
     up: &BTreeSet<String>,

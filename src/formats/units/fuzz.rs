@@ -8,7 +8,7 @@ use super::read::{quoting, text};
 use super::{escape, wrapping};
 
 /// Checks that the arguments of a command survive escaping, wrapping and parsing.
-pub(crate) fn command_line(arguments: &[&str]) {
+pub fn command_line(arguments: &[&str]) {
     let command = [&["/bin/true"], arguments].concat();
     let value = escape::command("", &command);
     let wrapped = wrapping::wrap("ExecStart", &value);
@@ -30,7 +30,7 @@ pub(crate) fn command_line(arguments: &[&str]) {
 }
 
 /// Checks that the options of `units admit` survive a round trip.
-pub(crate) fn admission_options(line: &str) {
+pub fn admission_options(line: &str) {
     let format = |admission: &Admission| {
         let mut words = restart_options::format(&admission.terms);
         words.extend(admission.waits.iter().map(ToString::to_string));
@@ -48,7 +48,7 @@ pub(crate) fn admission_options(line: &str) {
 }
 
 /// Checks that a stored restart budget survives a round trip.
-pub(crate) fn restart_budget(stored: &str) {
+pub fn restart_budget(stored: &str) {
     let Ok(budget) = stored.parse::<Account>() else { return };
     let written = budget.to_string();
 

@@ -26,9 +26,10 @@ use std::collections::BTreeSet;
 
 use std::path::Path;
 
+use woodward_model::plan::sandbox::CAPABILITIES;
+use woodward_model::plan::{Address, Output, Plan, WorkerPlan};
+
 use super::{Options, Scope, Section, Unit};
-use crate::plan::sandbox::CAPABILITIES;
-use crate::plan::{Address, Output, Plan, WorkerPlan};
 
 /// The capabilities that the keeper and the sandbox setup need: for other users' files and
 /// processes, cgroups, mounts, limits and privileged ports.
@@ -161,8 +162,9 @@ fn written_paths(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::tree;
+
     use super::*;
-    use crate::tree;
 
     /// Renders a strict service with these keys. Checks whether /home stays writable (`home`) and
     /// whether the unit has no restrictions at all (`free`).

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::Plan;
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_model::util::values::fnv1a;
 
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape, private_environment};
-use crate::plan::Plan;
-use crate::util::sort::{CollectMap, StableSort};
-use crate::util::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
 pub const FILE: &str = ".woodward-units.json";
@@ -25,7 +25,7 @@ pub struct Manifest {
     pub trees: BTreeMap<String, Owned>,
     /// The options that each tree was installed with.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) options: BTreeMap<String, KeptOptions>,
+    pub options: BTreeMap<String, KeptOptions>,
 }
 
 /// The generated files of one tree.
@@ -41,13 +41,13 @@ pub struct Owned {
     pub files: BTreeMap<String, Mark>,
     /// The units to which the host's presets have not been applied yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unset: Vec<String>,
+    pub(crate) unset: Vec<String>,
 }
 
 /// The command-line options of an installation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct KeptOptions {
+pub struct KeptOptions {
     pub vars: Vec<(String, String)>,
     pub env: BTreeMap<String, String>,
     pub accept: Vec<String>,
@@ -64,7 +64,7 @@ impl KeptOptions {
     /// Returns whether there is a value from `--env`, or a variable that looks like a secret.
     pub(crate) fn is_secret(&self) -> bool {
         let is_masked = |(name, value): &(String, String)| {
-            crate::util::secrets::hide_value(name, value) != *value
+            woodward_model::util::secrets::hide_value(name, value) != *value
         };
         !self.env.is_empty() || self.vars.iter().any(is_masked)
     }
@@ -74,9 +74,9 @@ impl KeptOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// The value of the file's `Hash=` line.
-    pub hash: String,
+    pub(crate) hash: String,
     /// The permissions in octal, such as `0644`.
-    pub mode: String,
+    pub(crate) mode: String,
 }
 
 /// A unit file to be written, or the private environment file of a unit.
@@ -166,7 +166,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
 }
 
 /// Like [`files`], for plain units, which belong to the user and have no markers.
-pub(crate) fn plain_files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File> {
+pub fn plain_files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File> {
     files_with(plan, options, rendering, super::native::plain::text::format, str::to_owned)
 }
 
@@ -207,7 +207,7 @@ fn files_with(
             joined.split_inclusive('\n').filter(|line| !line.starts_with("LoadCredential="));
         let words = lines.flat_map(|line| line.split_inclusive(' '));
         let values: String = words.filter(|word| !is_name(word.trim_end())).collect();
-        let mode = if secrets.occurs_in(&joined) || crate::util::secrets::are_in(&values) {
+        let mode = if secrets.occurs_in(&joined) || woodward_model::util::secrets::are_in(&values) {
             0o600
         } else {
             0o644
@@ -312,7 +312,7 @@ pub fn is_of(text: &str, tree: &str) -> bool {
 }
 
 /// Returns the tree that a file was generated from.
-pub(crate) fn tree_of(text: &str) -> Option<&str> {
+pub fn tree_of(text: &str) -> Option<&str> {
     Some(parse_markers(text)?.tree)
 }
 

@@ -18,27 +18,27 @@ pub mod deviation;
 pub mod escape;
 pub mod explain;
 pub mod forecast;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod hardening;
 pub mod manifest;
 pub mod model;
-pub(crate) mod modes;
+pub mod modes;
 pub mod names;
 pub mod native;
-pub(crate) mod occurrences;
-pub(crate) mod private_environment;
+pub mod occurrences;
+pub mod private_environment;
 mod probe_options;
-pub(crate) mod proof;
+pub mod proof;
 pub mod read;
 pub mod readiness;
-mod refuse;
-pub mod release;
+pub mod refuse;
+pub(crate) mod release;
 pub mod service;
-pub mod slices;
-pub mod sockets;
+pub(crate) mod slices;
+pub(crate) mod sockets;
 pub mod supervised;
-pub(crate) mod surroundings;
+pub mod surroundings;
 pub mod template;
 pub(crate) mod wrapping;
 
@@ -46,11 +46,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::plan::container::OWN;
-use crate::plan::{Plan, WorkerPlan, for_each_string};
+use woodward_model::plan::container::OWN;
+use woodward_model::plan::{Plan, WorkerPlan, for_each_string};
 
 pub use deviation::{Deviates, Deviation, Weight};
-pub use model::{Line, Section, Unit};
+pub(crate) use model::Line;
+pub use model::{Section, Unit};
 pub use refuse::refuse;
 pub use release::Release;
 
@@ -221,7 +222,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns options for the system manager of the oldest supported release.
-    pub fn options() -> Options {
+    pub(crate) fn options() -> Options {
         Options {
             mode: Mode::Auto,
             release: Release::OLDEST,

@@ -74,7 +74,7 @@ impl Unit {
 
     /// Adds a line before the other lines with the same key. If there are none, behaves like
     /// [`Unit::set`].
-    pub fn set_first(
+    pub(crate) fn set_first(
         &mut self,
         section: Section,
         key: &'static str,

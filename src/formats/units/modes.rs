@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::Plan;
 
 use super::{Error, Mode, Options, Rendering};
-use crate::plan::Plan;
 
 /// The supervisors of a tree's existing units. The default describes a tree that has none.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Modes {
+pub struct Modes {
     native: BTreeSet<String>,
     /// The path of each supervised unit, with its reason.
     supervised: BTreeMap<String, String>,
@@ -19,7 +19,7 @@ pub(crate) struct Modes {
 
 impl Modes {
     /// Reads the markers in the texts of unit files.
-    pub(crate) fn of<'t>(texts: impl Iterator<Item = &'t str>) -> Modes {
+    pub fn of<'t>(texts: impl Iterator<Item = &'t str>) -> Modes {
         let mut modes = Modes::default();
 
         for text in texts {
@@ -35,7 +35,7 @@ impl Modes {
 
     /// Renders a tree with these modes as far as it can. `auto` chooses only for a new supervisor,
     /// which is supervised if `unproved` has a reason for its path.
-    pub(crate) fn render(
+    pub fn render(
         &self,
         plan: &Plan,
         options: &Options,
@@ -47,7 +47,7 @@ impl Modes {
     }
 
     /// Fails with the reason if a supervisor has another mode in `rendering`.
-    pub(crate) fn check_kept(&self, rendering: &Rendering) -> Result<(), String> {
+    pub fn check_kept(&self, rendering: &Rendering) -> Result<(), String> {
         for choice in &rendering.choices {
             let path = &choice.path;
             if choice.mode == Mode::Supervised && self.native.contains(path) {
@@ -65,7 +65,7 @@ impl Modes {
 
 /// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised
 /// unit.
-pub(crate) fn supervised_subtree(text: &str) -> Option<(String, String)> {
+pub fn supervised_subtree(text: &str) -> Option<(String, String)> {
     if marker(text, "Mode=")? != Mode::Supervised.name() {
         return None;
     }

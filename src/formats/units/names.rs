@@ -15,10 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::plan::Plan;
+use woodward_model::plan::Plan;
 
 /// The name suffixes reserved for the auxiliary units of a supervisor or worker.
-pub const AUXILIARY: &[&str] = &["meter", "abort", "delay", "retry"];
+pub(crate) const AUXILIARY: &[&str] = &["meter", "abort", "delay", "retry"];
 
 /// Returns a unit's name without its type suffix, assuming that there is no collision: the prefix
 /// and the ids, joined by `-`. Ids contain only `[A-Za-z0-9_.:@-]`.
@@ -35,13 +35,13 @@ fn escape_at_and_leading_dot(joined: String) -> String {
 }
 
 /// Escapes `-` and `@` in an id, as `systemd-escape` does.
-pub fn escaped(id: &str) -> String {
+pub(crate) fn escaped(id: &str) -> String {
     id.replace('-', "\\x2d").replace('@', "\\x40")
 }
 
 /// The unit names of a whole tree. Different paths get different names.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Names {
+pub(crate) struct Names {
     prefix: String,
     /// The escaped names of the paths whose plain name would collide.
     escaped_by_path: BTreeMap<String, String>,

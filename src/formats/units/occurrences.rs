@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
+use woodward_model::plan::{Output, Plan, WorkerPlan};
 
 use super::native::optional;
 use super::native::plain::losses;
 use super::{Deviation, Rendering, Weight};
-use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
 const RETIRED: [&str; 4] =
@@ -167,7 +167,7 @@ const PLAN_DEVIATIONS: &[PlanDeviation] = &[
 ];
 
 /// Returns the names that `--accept` allows.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+pub fn names() -> impl Iterator<Item = &'static str> {
     let current = Deviation::ALL.iter().map(|deviation| deviation.name());
     let all = current.chain(losses::names()).chain(RETIRED);
 
@@ -201,13 +201,13 @@ const URGENT: &[&str] = &[
 ];
 
 /// Returns the position of a deviation among those of its weight.
-pub(crate) fn rank(name: &str) -> usize {
+pub fn rank(name: &str) -> usize {
     URGENT.iter().position(|urgent| *urgent == name).unwrap_or(URGENT.len())
 }
 
 /// An occurrence of a deviation in a tree.
 #[derive(Debug)]
-pub(crate) struct Occurrence<'a> {
+pub struct Occurrence<'a> {
     pub deviation: Deviation,
     pub weight: Weight,
     pub path: String,
@@ -217,7 +217,7 @@ pub(crate) struct Occurrence<'a> {
 
 /// Returns the deviations of a rendering of `plan`. `is_native` says whether a supervisor has
 /// native units.
-pub(crate) fn find<'a>(
+pub fn find<'a>(
     plan: &Plan,
     rendering: &'a Rendering,
     is_native: impl Fn(&str) -> bool,

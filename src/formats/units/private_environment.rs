@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use woodward_model::plan::Plan;
+
 use super::read::import::environment_file;
 use super::read::quoting::{self, Escapes};
 use super::read::specifiers::{Name, Percent};
 use super::{Line, Options, Release, Scope, Section, Unit, escape};
-use crate::plan::Plan;
 
 /// The end of the name of a private environment file.
 const SUFFIX: &str = ".woodward.env";
@@ -24,17 +25,17 @@ const MIN_EMBEDDED_LENGTH: usize = 4;
 
 /// Returns the name of the private environment file of a unit's file. systemd takes the path for a
 /// pattern, in which a backslash would be an escape.
-pub(crate) fn file_name(unit: &str) -> String {
+pub fn file_name(unit: &str) -> String {
     format!("{}{SUFFIX}", unit.trim_end_matches(".service").replace('\\', "+"))
 }
 
 /// Returns whether a name or a path is that of a private environment file.
-pub(crate) fn is_file(name: &str) -> bool {
+pub fn is_file(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }
 
 /// Returns the unit as it is written, and the assignments of its private file, which may be empty.
-pub(crate) fn split(plan: &Plan, options: &Options, unit: &Unit) -> (Unit, String) {
+pub fn split(plan: &Plan, options: &Options, unit: &Unit) -> (Unit, String) {
     let mut unit = unit.clone();
     let mut assignments = String::new();
     unit.lines.retain(|line| {
@@ -85,13 +86,13 @@ fn private_variable(plan: &Plan, options: &Options, line: &Line) -> Option<(Stri
 }
 
 /// Returns the variables in the text of a private file.
-pub(crate) fn variables(text: &str) -> Vec<(String, String)> {
+pub fn variables(text: &str) -> Vec<(String, String)> {
     environment_file::parse(text, Release::OLDEST).into_iter().collect()
 }
 
 /// Puts the variables of each private file among `texts` back into its unit, so that comparing the
 /// units also shows a changed value. The result must not be written where others can read it.
-pub(crate) fn join(texts: BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub fn join(texts: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let (files, mut units): (BTreeMap<_, _>, BTreeMap<_, _>) =
         texts.into_iter().partition(|(name, _)| is_file(name));
 

@@ -4,11 +4,12 @@
 //! `NAME: VALUE`. The name of the variable ends in `_SECRET` unless the header is known to be
 //! public. That makes the unit file private and masks the value wherever woodward shows the unit.
 
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::probe_options::HttpOptions;
+use woodward_model::util::secrets::is_secret_header;
+use woodward_model::util::sort::StableSort;
+
 use super::{Deviates, Deviation, Section, Unit, escape};
-use crate::plan::WorkerPlan;
-use crate::plan::probe_options::HttpOptions;
-use crate::util::secrets::is_secret_header;
-use crate::util::sort::StableSort;
 
 /// The start of the names of the variables, for the readiness probe and for the health check.
 const READY_PREFIX: &str = "WOODWARD_READY_HEADER_";
@@ -84,9 +85,10 @@ pub(super) fn take_headers(environment: &mut Vec<(String, String)>) -> Vec<(&'st
             environment.extract_if(.., |(name, _)| name.starts_with(prefix)).collect();
         if !taken.is_empty() {
             let headers = taken.iter().filter_map(|(_, header)| header.split_once(':'));
-            let headers = headers
-                .map(|(name, value)| (name, crate::tree::syntax::write::string(value.trim())));
-            keys.push((key, crate::tree::syntax::write::table(headers)));
+            let headers = headers.map(|(name, value)| {
+                (name, woodward_model::tree::syntax::write::string(value.trim()))
+            });
+            keys.push((key, woodward_model::tree::syntax::write::table(headers)));
         }
     }
     keys

@@ -1,22 +1,19 @@
 //! Finds the supervisors for which native units are not proved, so that `auto` gives them a
 //! supervised unit.
 //!
-//! The proof is the column [`Proof`](crate::tree::keys::Proof) in the table of keys.
+//! The proof is the column [`Proof`](woodward_model::tree::keys::Proof) in the table of keys.
 
 use std::collections::BTreeMap;
 
+use woodward_model::plan::Plan;
+use woodward_model::tree::{TreeKeys, UnprovedKey};
+
 use super::auto::enclosing_supervisor;
 use super::{Deviation, occurrences};
-use crate::plan::Plan;
-use crate::tree::{TreeKeys, UnprovedKey};
 
 /// Maps the path of each such supervisor to the reason. `accepted` has the names of the accepted
 /// deviations.
-pub(crate) fn missing(
-    plan: &Plan,
-    keys: &TreeKeys,
-    accepted: &[String],
-) -> BTreeMap<String, String> {
+pub fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTreeMap<String, String> {
     let mut found = keys.unproved();
     found.extend(occurrences::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
         path,

@@ -22,12 +22,12 @@
 use std::time::Duration;
 
 use woodward_engine::spec::{self, Kind, Shutdown};
+use woodward_model::plan::probe_options::{ConfiguredProbe, ProbeOptions};
+use woodward_model::plan::{Check, Health, KillMode, Probe, WorkerPlan};
+use woodward_model::tree;
+use woodward_model::util::values::{durations, quantities};
 
 use super::{Deviates, Deviation, Options, Section, Unit, escape, probe_options, service};
-use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
-use crate::plan::{Check, Health, KillMode, Probe, WorkerPlan};
-use crate::tree;
-use crate::util::values::{durations, quantities};
 
 /// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd
 /// times out.
@@ -154,7 +154,7 @@ pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
 /// The environment variable with the shell script that stops an unhealthy service: its stop
 /// command, and then its stop signal.
-pub(crate) const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
+pub const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
 
 /// The option of `woodward ready` that marks the unit of an external child.
 pub(super) const EXTERNAL: &str = "--external";
@@ -163,7 +163,7 @@ pub(super) const DEVICE: &str = "--device=";
 
 /// Adds the space-separated `units` that a worker relies on, if it has a polling health check. One
 /// of them that is down can excuse a failed check.
-pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
+pub(crate) fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     if polled_health_check(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
         let rule = "one of these units that is down, or failing its own checks, can excuse a failed health check";
@@ -173,7 +173,7 @@ pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
 
 /// Returns the command that the unit executes. It is wrapped in `woodward ready ... --` if the
 /// probe needs the process's descriptors, or the state before it starts.
-pub fn wrap(
+pub(crate) fn wrap(
     plan: &WorkerPlan,
     child: &spec::Child,
     options: &Options,
@@ -437,7 +437,7 @@ fn add_secret_flags(plan: &WorkerPlan, words: &mut Vec<String>) {
         let is_named = tree::is_secret_name(name);
         plan.secret_names.contains(name)
             && !is_named
-            && !crate::util::secrets::is_path(name, value)
+            && !woodward_model::util::secrets::is_path(name, value)
             && is_in(value)
     });
     let secret: Vec<String> = secret.map(|(name, _)| format!("--secret={name}")).collect();
@@ -537,8 +537,9 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::tree;
+
     use super::*;
-    use crate::tree;
 
     /// Returns the lines generated for a worker with these keys, and the names of its deviations.
     fn render_worker(keys: &str) -> (Vec<String>, Vec<&'static str>) {

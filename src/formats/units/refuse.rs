@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use woodward_model::util::values::encoding;
+
 use super::{Error, Rendering, escape};
-use crate::util::values::encoding;
 
 /// The longest line that systemd reads (`LONG_LINE_MAX`).
 const MAX_LINE: usize = 1 << 20;

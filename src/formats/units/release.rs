@@ -16,7 +16,7 @@ impl Release {
 
     /// Returns whether this release supports a key in `[Service]`. Any other key counts as
     /// supported.
-    pub fn knows(self, key: &str) -> bool {
+    pub(crate) fn knows(self, key: &str) -> bool {
         super::read::keys::since("Service", key).is_none_or(|since| since <= self)
     }
 

@@ -8,7 +8,7 @@ use super::Options;
 use super::names;
 
 /// Returns the name of a supervisor's slice.
-pub fn name(path: &str, options: &Options) -> String {
+pub(crate) fn name(path: &str, options: &Options) -> String {
     let prefix = options.prefix.trim_matches('-');
     let mut parts: Vec<String> = path.split('/').map(names::escaped).collect();
     if !prefix.is_empty() {
@@ -18,7 +18,7 @@ pub fn name(path: &str, options: &Options) -> String {
 }
 
 /// Returns the name of a worker's slice, which is its supervisor's.
-pub fn of_worker(path: &str, options: &Options) -> String {
+pub(crate) fn of_worker(path: &str, options: &Options) -> String {
     name(path.rsplit_once('/').map_or(path, |(supervisor, _)| supervisor), options)
 }
 

@@ -12,12 +12,12 @@
 use std::path::Path;
 
 use woodward_engine::spec;
+use woodward_model::plan::{Address, Listen, WorkerPlan};
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape};
-use crate::plan::{Address, Listen, WorkerPlan};
 
 /// Returns the name of a socket's unit, derived from its service's name.
-pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
+pub(crate) fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
     let (stem, instance) = match service.strip_suffix(".service").unwrap_or(service).split_once('@')
     {
         Some((stem, instance)) => (stem, format!("@{instance}")),
@@ -32,7 +32,7 @@ pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
 
 /// Adds the socket dependencies to a service's unit, and returns its socket units. `root` is the
 /// name of the root's unit.
-pub fn units(
+pub(crate) fn units(
     unit: &mut Unit,
     plan: &WorkerPlan,
     root: &str,
@@ -85,7 +85,7 @@ pub fn units(
 }
 
 /// Makes a supervisor's anchor want the sockets of a lazy service.
-pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
+pub(crate) fn want(anchor: &mut Unit, sockets: &[Unit]) {
     for socket in sockets {
         anchor.set(
             Section::Unit,
@@ -99,7 +99,7 @@ pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
 
 /// Returns the child with its effective restart type. After a normal exit, a lazy service waits for
 /// the next connection, so only a crash restarts it.
-pub fn restarted(plan: &WorkerPlan, child: &spec::Child) -> spec::Child {
+pub(crate) fn restarted(plan: &WorkerPlan, child: &spec::Child) -> spec::Child {
     let mut child = child.clone();
     if plan.lazy && child.restart == spec::Restart::Permanent {
         child.restart = spec::Restart::Transient;

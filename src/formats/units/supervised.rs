@@ -17,14 +17,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::spec::{Exhausted, Restart};
+use woodward_model::plan::resources::LEAVES;
+use woodward_model::plan::{Plan, outline};
+use woodward_model::util::sort::CollectMap;
 
 use super::read::Loaded;
 use super::service::NO_RATE_LIMIT;
 use super::{Choice, Deviates, Deviation, Release, boot_order};
 use super::{Error, Mode, Options, Rendering, Scope, Section, Unit, escape, hardening, names};
-use crate::plan::resources::LEAVES;
-use crate::plan::{Plan, outline};
-use crate::util::sort::CollectMap;
 
 /// The keeper's watchdog interval, and also the margin added to the tree's longest stop.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ pub(super) fn order_after_network(unit: &mut Unit) {
 }
 
 /// Renders a whole tree as one supervised unit.
-pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
+pub(crate) fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     Ok(render_whole_tree(plan, options, "requested with --mode supervised"))
 }
 
@@ -324,20 +324,20 @@ fn set(
 }
 
 /// Returns whether a supervised unit has a one-shot with `apply_first`.
-pub(crate) fn has_migration(unit: &Loaded) -> bool {
+pub fn has_migration(unit: &Loaded) -> bool {
     unit.last("X-Woodward", MIGRATION_KEY).is_some()
 }
 
 /// The `woodward run` command of a supervised unit. Its specifiers are not expanded.
-pub(crate) struct RunCommand {
+pub struct RunCommand {
     /// The program and its arguments, without the variables.
-    pub(crate) words: Vec<String>,
-    pub(crate) variables: BTreeMap<String, String>,
+    pub words: Vec<String>,
+    pub variables: BTreeMap<String, String>,
 }
 
 impl RunCommand {
     /// Reads the command of a unit, or returns `None` if it is not a supervised unit.
-    pub(crate) fn of(unit: &Loaded) -> Option<RunCommand> {
+    pub fn of(unit: &Loaded) -> Option<RunCommand> {
         if unit.last("X-Woodward", "Mode")?.value != Mode::Supervised.name() {
             return None;
         }

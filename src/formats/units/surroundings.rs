@@ -5,21 +5,18 @@
 
 use std::collections::HashSet;
 
+use woodward_model::plan::Plan;
+use woodward_model::util::atomic_file::PRIVATE;
+
 use super::occurrences::Occurrence;
 use super::{Deviation, Options, Rendering, Scope, Section, Weight, manifest};
-use crate::plan::Plan;
-use crate::util::atomic_file::PRIVATE;
 
 /// The deviations whose text already says which services they affect.
-pub(crate) const SELF_CONTAINED: [&str; 2] =
+pub const SELF_CONTAINED: [&str; 2] =
     [Deviation::WorkingDirectory.name(), Deviation::NotInherited.name()];
 
 /// Returns the deviations that `rendering` does not list itself.
-pub(crate) fn find(
-    plan: &Plan,
-    options: &Options,
-    rendering: &Rendering,
-) -> Vec<Occurrence<'static>> {
+pub fn find(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<Occurrence<'static>> {
     let mut found = Vec::new();
     let mut add = |deviation, weight, path: &str, text| {
         found.push(Occurrence { deviation, weight, path: path.to_owned(), text })

@@ -15,11 +15,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::plan::{WorkerPlan, argument_names, instantiate};
+use woodward_model::tree::keys::{self, Kind};
+use woodward_model::util::sort::CollectMap;
+
 use super::native::{followers, optional};
 use super::{Deviates, Deviation, Line, Rendering, Unit};
-use crate::plan::{WorkerPlan, argument_names, instantiate};
-use crate::tree::keys::{self, Kind};
-use crate::util::sort::CollectMap;
 
 /// The placeholder for a template's argument while its unit is written. It is a private-use
 /// character, which normal text does not contain.
@@ -411,7 +412,7 @@ fn expand_instance(text: &str, value: &str) -> String {
 
 /// Returns the plan of a `simple_one_for_one` worker with a placeholder for each argument. [`fill`]
 /// replaces it later.
-pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan {
+pub(crate) fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan {
     let names: Vec<String> = argument_names(plan).into_iter().collect();
     if names.len() > 1 {
         deviations.push(Deviates {
@@ -426,7 +427,7 @@ pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan
 }
 
 /// Replaces the argument placeholder with `%I`, the instance name.
-pub fn fill(unit: &mut Unit) {
+pub(crate) fn fill(unit: &mut Unit) {
     for line in &mut unit.lines {
         if line.value.contains(ARGUMENT_PLACEHOLDER) {
             line.value = line.value.replace(ARGUMENT_PLACEHOLDER, "%I");

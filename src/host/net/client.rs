@@ -13,9 +13,9 @@ use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use woodward_model::util::task::spawn;
 
 use super::Stream;
-use crate::util::task::spawn;
 
 /// Starts HTTP on a stream. Returns the sender of requests, and the task that drives the connection
 /// until it closes.
@@ -33,25 +33,25 @@ pub(super) async fn handshake(
 
 /// A connection to a daemon. After it is dropped, its stream is closed as soon as the last response
 /// has been read or dropped.
-pub(crate) struct DaemonConnection {
+pub struct DaemonConnection {
     sender: SendRequest<Full<Bytes>>,
 }
 
 impl DaemonConnection {
     /// Starts HTTP on a stream that leads to a daemon.
-    pub(crate) async fn over(stream: impl Stream + 'static) -> hyper::Result<DaemonConnection> {
+    pub async fn over(stream: impl Stream + 'static) -> hyper::Result<DaemonConnection> {
         let stream: Box<dyn Stream> = Box::new(stream);
         let (sender, _) = handshake(&Builder::new(), stream).await?;
         Ok(DaemonConnection { sender })
     }
 
     /// Waits until another request can be sent. Returns false if the connection has closed.
-    pub(crate) async fn ready(&mut self) -> bool {
+    pub async fn ready(&mut self) -> bool {
         self.sender.ready().await.is_ok()
     }
 
     /// Sends a request without a body, and returns when the response head has arrived.
-    pub(crate) async fn request(
+    pub async fn request(
         &mut self,
         method: Method,
         uri: Uri,
@@ -74,7 +74,7 @@ impl DaemonConnection {
 ///
 /// A response that is missing or incomplete has the error kind `UnexpectedEof`, and one that is
 /// invalid or too large has `InvalidData`.
-pub(crate) fn exchange<S: Stream + 'static>(
+pub fn exchange<S: Stream + 'static>(
     register: impl FnOnce() -> io::Result<S>,
     request: Request<Bytes>,
     max_body: usize,

@@ -1,4 +1,4 @@
-//! A connection that keeps its place in a [quota](crate::util::quota) for as long as an HTTP server
+//! A connection that keeps its place in a [quota](woodward_model::util::quota) for as long as an HTTP server
 //! has it, also after an upgrade.
 
 use std::io::{self, IoSlice};
@@ -8,13 +8,13 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream together with the tickets that are dropped when it is closed.
-pub(crate) struct Counted<S, T> {
+pub struct Counted<S, T> {
     stream: S,
     _tickets: T,
 }
 
 impl<S, T> Counted<S, T> {
-    pub(crate) fn new(stream: S, tickets: T) -> Counted<S, T> {
+    pub fn new(stream: S, tickets: T) -> Counted<S, T> {
         Counted { stream, _tickets: tickets }
     }
 }

@@ -39,10 +39,10 @@ pub struct Place {
 impl Place {
     /// The error of [`Place::read`] for a URL with `user@`. The caller knows where a login belongs
     /// instead.
-    pub(crate) const HAS_LOGIN: &str = "the URL must not contain a user or password";
+    pub const HAS_LOGIN: &str = "the URL must not contain a user or password";
 
     /// Returns whether requests leave this host without TLS.
-    pub(crate) fn is_exposed(&self) -> bool {
+    pub fn is_exposed(&self) -> bool {
         !self.secure && !is_loopback(&self.host)
     }
 
@@ -141,7 +141,7 @@ impl Drop for Connection {
 
 impl Connection {
     /// Starts HTTP on a stream that leads to `place`, directly or through a proxy.
-    pub(crate) async fn over(
+    pub async fn over(
         place: &Place,
         stream: TcpStream,
         tls: Option<&Tls>,
@@ -184,7 +184,7 @@ impl Connection {
     }
 
     /// Like [`Connection::post`], with any method.
-    pub(crate) async fn request(
+    pub async fn request(
         &mut self,
         method: Method,
         place: &Place,
@@ -213,7 +213,7 @@ impl Connection {
 
 /// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the
 /// value of the `Proxy-Authorization` header.
-pub(crate) async fn tunnel(
+pub async fn tunnel(
     stream: TcpStream,
     place: &Place,
     authorization: Option<&str>,
@@ -262,7 +262,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Returns whether traffic to this host name or address stays on this host.
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost")
         || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
@@ -270,9 +270,9 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use woodward_model::util::task::spawn;
 
     use super::*;
-    use crate::util::task::spawn;
 
     /// Opens a tunnel through a proxy that sends `response`, and returns what the client then reads
     /// from it.

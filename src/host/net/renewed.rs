@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
 
 use crate::os::clock;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);

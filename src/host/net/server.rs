@@ -16,12 +16,12 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
+use woodward_model::util::task::{Boxed, boxed};
 
 use super::Stream;
-use crate::util::task::{Boxed, boxed};
 
 /// The body of a response.
-pub(crate) enum Body {
+pub enum Body {
     Complete(Full<Bytes>),
     /// Everything that the channel delivers. It is closed when the client disconnects.
     Stream(mpsc::Receiver<Bytes>),
@@ -64,7 +64,7 @@ impl hyper::body::Body for Body {
 
 /// Returns the options of a connection that carries one request. Its client may close the sending
 /// side before the response arrives.
-pub(crate) fn one_request() -> Builder {
+pub fn one_request() -> Builder {
     let mut options = Builder::new();
     options.keep_alive(false).half_close(true).auto_date_header(false);
     options
@@ -72,7 +72,7 @@ pub(crate) fn one_request() -> Builder {
 
 /// Returns a future that answers the requests on `stream` until the connection is closed or
 /// upgraded.
-pub(crate) fn serve<F, B>(
+pub fn serve<F, B>(
     stream: impl Stream + 'static,
     options: &Builder,
     answer: impl Fn(Request<Incoming>) -> F + Send + 'static,

@@ -18,7 +18,7 @@ pub struct Files {
 
 impl Files {
     /// Returns all paths that are read, including those of the system's CAs if they are used.
-    pub(crate) fn all(&self) -> Vec<PathBuf> {
+    pub fn all(&self) -> Vec<PathBuf> {
         let named = [&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned();
         #[cfg(feature = "tls")]
         let named = {
@@ -59,7 +59,7 @@ pub enum TlsError {
 }
 
 #[cfg(feature = "tls")]
-pub(crate) mod real {
+pub mod real {
     use std::io;
     use std::sync::Arc;
 
@@ -80,12 +80,12 @@ pub(crate) mod real {
         CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys,
         RootCertStore, SignatureScheme,
     };
+    use woodward_model::util::values::encoding;
     use x509_cert::der::asn1::BitStringRef;
     use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 
     use super::{Files, Path, TlsError};
     use crate::settings;
-    use crate::util::values::encoding;
 
     /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]
@@ -257,13 +257,13 @@ pub(crate) mod real {
         }
 
         /// Describes the configured certificates, each with its expiry in milliseconds since 1970.
-        pub(crate) fn expiries(&self) -> Vec<(String, u64)> {
+        pub fn expiries(&self) -> Vec<(String, u64)> {
             self.expiries.clone()
         }
 
         /// Returns when a server's certificate chain expires or has expired, in milliseconds since
         /// 1970.
-        pub(crate) async fn server_expiry(&self, host: &str, stream: TcpStream) -> Option<u64> {
+        pub async fn server_expiry(&self, host: &str, stream: TcpStream) -> Option<u64> {
             let mut stream = match self.clone().without_resumption().connect(host, stream).await {
                 Ok(stream) => stream,
                 Err(error) => {
@@ -290,7 +290,7 @@ pub(crate) mod real {
         }
 
         /// Returns a client that accepts any server certificate.
-        pub(crate) fn unverified() -> Result<Tls, TlsError> {
+        pub fn unverified() -> Result<Tls, TlsError> {
             let provider = Arc::new(ring::default_provider());
             let verifier =
                 AcceptAny(provider.signature_verification_algorithms.supported_schemes());
@@ -308,7 +308,7 @@ pub(crate) mod real {
 
         /// Returns a client that verifies the certificate on every connection. A resumed session
         /// would hide a certificate that has expired or been replaced.
-        pub(crate) fn without_resumption(self) -> Tls {
+        pub fn without_resumption(self) -> Tls {
             let mut config = ClientConfig::clone(self.connector.config());
             config.resumption = Resumption::disabled();
             Tls { connector: Arc::new(config).into(), ..self }
@@ -424,7 +424,7 @@ pub(crate) mod real {
 
     /// Explains why the handshake with the server `name` failed. Returns `None` if the cause is not
     /// in TLS.
-    pub(crate) fn describe_handshake_error(error: &io::Error, name: &str) -> Option<String> {
+    pub fn describe_handshake_error(error: &io::Error, name: &str) -> Option<String> {
         use CertificateError::*;
         let why = match error.get_ref()?.downcast_ref::<Error>()? {
             Error::InvalidCertificate(why) => why,
@@ -476,7 +476,7 @@ pub(crate) mod real {
     }
 
     /// Reads all certificates in a PEM file.
-    pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let text = read(file)?;
         let all: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
             .collect::<Result<_, _>>()
@@ -488,7 +488,7 @@ pub(crate) mod real {
     }
 
     /// Reads the private key in a PEM file.
-    pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = read(file)?;
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
             if text.contains("ENCRYPTED") {
@@ -506,7 +506,7 @@ pub(crate) mod real {
 }
 
 #[cfg(not(feature = "tls"))]
-mod real {
+pub mod real {
     use std::convert::Infallible;
     use std::io;
 
@@ -516,16 +516,16 @@ mod real {
 
     /// A placeholder for builds without TLS support. It cannot be constructed.
     #[derive(Clone, Debug)]
-    pub struct Tls(Infallible);
+    pub(crate) struct Tls(Infallible);
 
     impl Tls {
         /// Always fails, because TLS support is not built in.
-        pub fn open(_: &Files) -> Result<Tls, TlsError> {
+        pub(crate) fn open(_: &Files) -> Result<Tls, TlsError> {
             Err(TlsError::LeftOut)
         }
 
         /// Cannot be called, because no `Tls` value exists.
-        pub async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
+        pub(crate) async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
             match self.0 {}
         }
 

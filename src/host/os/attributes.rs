@@ -14,7 +14,7 @@ const MAX_SIZE: usize = 64 << 10;
 /// The owner, the whole mode and the extended attributes, which include capabilities, ACLs and
 /// labels.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Attributes {
+pub struct Attributes {
     uid: u32,
     gid: u32,
     mode: u32,
@@ -29,7 +29,7 @@ fn filled(call: impl FnOnce(&mut [u8]) -> isize) -> Option<Vec<u8>> {
 }
 
 impl Attributes {
-    pub(crate) fn of(file: &File) -> io::Result<Attributes> {
+    pub fn of(file: &File) -> io::Result<Attributes> {
         let fd = file.as_raw_fd();
         // SAFETY: the call writes at most `into.len()` bytes to `into`.
         let names =
@@ -54,7 +54,7 @@ impl Attributes {
 
     /// Gives them to a file as far as this user may. Only a lost capability is an error, because
     /// the program would fail without it.
-    pub(crate) fn restore(&self, file: &File) -> io::Result<()> {
+    pub fn restore(&self, file: &File) -> io::Result<()> {
         // A change of the owner clears the capabilities and the set-ID bits, so it comes first.
         let has_owner = fchown(file, Some(self.uid), Some(self.gid)).is_ok();
         if !has_owner {

@@ -16,7 +16,7 @@ pub fn now() -> Time {
 }
 
 /// Returns the same clock as [`now`] in its full resolution.
-pub(crate) fn precise() -> Duration {
+pub fn precise() -> Duration {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `t` is a valid place to write to; CLOCK_MONOTONIC exists everywhere.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut t) };

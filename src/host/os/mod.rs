@@ -11,21 +11,21 @@
 //!   `stop.kill = "process"`.
 
 #[cfg(feature = "full")]
-pub(crate) mod attributes;
-pub(crate) mod cgroups;
-pub(crate) mod channels;
+pub mod attributes;
+pub mod cgroups;
+pub mod channels;
 pub mod clock;
-pub(crate) mod failover;
-pub(crate) mod keeper;
-pub(crate) mod own_process;
-pub(crate) mod pacemaker;
-pub(crate) mod process;
-pub(crate) mod procfs;
+pub mod failover;
+pub mod keeper;
+pub mod own_process;
+pub mod pacemaker;
+pub mod process;
+pub mod procfs;
 #[cfg(feature = "full")]
 pub mod sidecar;
 pub mod stage;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 
@@ -34,29 +34,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sd_notify::NotifyState;
+use woodward_model::plan::resources::{Controller, Home};
+use woodward_model::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin};
+use woodward_model::util::sync::Locked;
 
-pub(crate) use cgroups::own_cgroup::SharedService;
-pub(crate) use cgroups::shared_memory_limit::SharedMemoryLimit;
+pub use cgroups::own_cgroup::SharedService;
+pub use cgroups::shared_memory_limit::SharedMemoryLimit;
 pub use cgroups::tree_group::TreeGroup;
 #[cfg(feature = "full")]
-pub(crate) use keeper::client::leftovers::{ChildrenBefore, Leftovers};
-pub(crate) use keeper::client::remaining::Remaining;
-pub(crate) use keeper::hooks::Hook;
+pub use keeper::client::leftovers::{ChildrenBefore, Leftovers};
+pub use keeper::client::remaining::Remaining;
+pub use keeper::hooks::Hook;
 pub(crate) use keeper::socket::is_send_queue_empty;
 pub use process::process_list::Members;
 pub use process::process_tree::{ends_within, is_suspended};
-pub(crate) use process::process_tree::{is_dying, lacks_pidfd_open};
+pub use process::process_tree::{is_dying, lacks_pidfd_open};
 pub use process::program::{group_number, make_directories, user_numbers};
-pub(crate) use procfs::Stat;
+pub use procfs::Stat;
 pub use woodward_keeper::wire::Status as ExitStatus;
 
 use cgroups::{cgroup, limits};
 use keeper::{client, slots};
 use process::process_tree;
-
-use crate::plan::resources::{Controller, Home};
-use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin};
-use crate::util::sync::Locked;
 
 /// A handle to the keeper client. It is cheap to clone and can be used from any thread. Sinks are
 /// always called on the daemon's main thread.
@@ -117,7 +116,7 @@ impl Os {
 
     /// Returns whether any process from an earlier run is still known, even if only a spared one.
     /// If so, the saved run state still applies.
-    pub(crate) fn has_earlier_run(&self) -> bool {
+    pub fn has_earlier_run(&self) -> bool {
         !self.client.found.is_empty() || self.client.has_spared
     }
 
@@ -129,41 +128,36 @@ impl Os {
 
     /// Returns the latest hook of each service that an earlier daemon started. The caller must
     /// adopt or discard each one.
-    pub(crate) fn found_hooks(&self) -> impl Iterator<Item = &Found> {
+    pub fn found_hooks(&self) -> impl Iterator<Item = &Found> {
         self.client.found_hooks.values()
     }
 
     /// Returns the exit status of a found hook or, if it is still running, delivers its exit to
     /// `sink` later.
-    pub(crate) fn adopt_hook(
-        &self,
-        hook: &Found,
-        kill: KillMode,
-        sink: Sink,
-    ) -> Option<ExitStatus> {
+    pub fn adopt_hook(&self, hook: &Found, kill: KillMode, sink: Sink) -> Option<ExitStatus> {
         self.client.adopt_hook(hook, kill, sink)
     }
 
     /// Kills the found hook of this service, if there is one, and forgets it.
-    pub(crate) fn discard_hook(&self, path: &str) {
+    pub fn discard_hook(&self, path: &str) {
         self.client.discard_hook(path);
     }
 
     /// Lets the keeper forget the latest hook of this generation, because the state log shows that
     /// it is over.
-    pub(crate) fn release_hook(&self, path: &str, generation: u64) {
+    pub fn release_hook(&self, path: &str, generation: u64) {
         self.client.release_hook(path, generation);
     }
 
     /// Declares that an earlier daemon has sent the stop signal to this adopted generation. All
     /// processes that got the signal keep their stop timeout.
-    pub(crate) fn resume_stop(&self, path: &str, generation: u64) {
+    pub fn resume_stop(&self, path: &str, generation: u64) {
         self.client.resume_stop(path, generation, false);
     }
 
     /// Declares an orderly stop. The processes that the main process leaves then get `signal` and
     /// are awaited, instead of being killed. `on_sent` is called if there were any.
-    pub(crate) fn stop_leftovers_with(
+    pub fn stop_leftovers_with(
         &self,
         path: &str,
         generation: u64,
@@ -176,7 +170,7 @@ impl Os {
 
     /// Declares that an earlier daemon has signalled the processes that this generation's main
     /// process left.
-    pub(crate) fn resume_stop_of_leftovers(&self, path: &str, generation: u64) {
+    pub fn resume_stop_of_leftovers(&self, path: &str, generation: u64) {
         self.client.resume_stop(path, generation, true);
     }
 
@@ -222,13 +216,13 @@ impl Os {
 
     /// Withdraws the start of a main process that still waits for a file system; its sink is never
     /// called. Returns whether there was such a start.
-    pub(crate) fn withdraw_start(&self, path: &str, generation: u64) -> bool {
+    pub fn withdraw_start(&self, path: &str, generation: u64) -> bool {
         self.client.withdraw_start(path, generation)
     }
 
     /// Returns how many more starts should be requested before the keeper has answered some.
     /// Further starts are accepted, but each one holds descriptors while it waits.
-    pub(crate) fn start_capacity(&self) -> usize {
+    pub fn start_capacity(&self) -> usize {
         self.client.start_capacity()
     }
 
@@ -251,23 +245,23 @@ impl Os {
 
     /// Sends a signal to the process group of a generation's main process, if that process is
     /// running.
-    pub(crate) fn signal_process_group(&self, path: &str, generation: u64, signal: i32) {
+    pub fn signal_process_group(&self, path: &str, generation: u64, signal: i32) {
         self.client.signal_process_group(path, generation, signal);
     }
 
     /// Tells the keeper that this daemon has finished its start, so that silence now means a stall.
-    pub(crate) fn report_takeover(&self) {
+    pub fn report_takeover(&self) {
         self.client.report_takeover();
     }
 
     /// Tells the keeper that all trees have ended, so that a new daemon would have no stop to
     /// continue.
-    pub(crate) fn report_finishing(&self) {
+    pub fn report_finishing(&self) {
         self.client.report_finishing();
     }
 
     /// Tells the keeper not to signal the processes that remain when it exits.
-    pub(crate) fn spare_leftovers_at_exit(&self) {
+    pub fn spare_leftovers_at_exit(&self) {
         self.client.spare_leftovers_at_exit();
     }
 
@@ -329,7 +323,7 @@ impl Os {
 
     /// Reads the limits with these keys back from a service's cgroups. The error describes the
     /// first one that differs.
-    pub(crate) fn check_limits(
+    pub fn check_limits(
         &self,
         path: &str,
         resources: &Resources,
@@ -346,19 +340,17 @@ impl Os {
     }
 
     /// Returns the keys of the limits that are not enforced, by the path of their service.
-    pub(crate) fn unenforced_limits(
-        &self,
-    ) -> std::collections::BTreeMap<String, Vec<&'static str>> {
+    pub fn unenforced_limits(&self) -> std::collections::BTreeMap<String, Vec<&'static str>> {
         self.client.limits.unenforced()
     }
 
     /// Returns why limits are not enforced, and what to do about it if that is known.
-    pub(crate) fn why_limits_are_unenforced(&self) -> String {
+    pub fn why_limits_are_unenforced(&self) -> String {
         self.client.limits.why_unenforced()
     }
 
     /// Returns a receiver that changes shortly after [`Os::killed_for_memory`] may have changed.
-    pub(crate) fn watch_oom_kills(&self, path: &str) -> Option<tokio::sync::watch::Receiver<()>> {
+    pub fn watch_oom_kills(&self, path: &str) -> Option<tokio::sync::watch::Receiver<()>> {
         self.client.limits.watch_oom_kills(self.client.cgroups.as_ref(), path)
     }
 
@@ -389,18 +381,18 @@ impl Os {
     }
 
     /// Like [`Os::forget`], but also for a supervisor whose children have been forgotten.
-    pub(crate) fn forget_subtree(&self, path: &str) {
+    pub fn forget_subtree(&self, path: &str) {
         self.forget(path);
         self.client.remove_subtree_cgroup(path);
     }
 
     /// Returns whether the cgroups of a stopped service show that it has left no processes behind.
-    pub(crate) fn is_known_to_be_empty(&self, path: &str) -> bool {
+    pub fn is_known_to_be_empty(&self, path: &str) -> bool {
         self.client.is_known_to_be_empty(path)
     }
 
     /// Like [`Os::forget`], but does nothing if another generation has started since.
-    pub(crate) fn forget_generation(&self, path: &str, generation: u64) {
+    pub fn forget_generation(&self, path: &str, generation: u64) {
         self.client.forget(path, Some(generation));
     }
 
@@ -445,7 +437,7 @@ impl Os {
 
     /// Resolves when the keeper hands the log pipes to this daemon. The keeper drains them while
     /// the daemon is starting or hung.
-    pub async fn log_turn(&self) {
+    pub(crate) async fn log_turn(&self) {
         self.client.log_turn().await;
     }
 
@@ -463,13 +455,13 @@ impl Os {
 
     /// Keeps `READY=1` from the service manager until [`Os::release_readiness`] is called.
     #[cfg(feature = "full")]
-    pub(crate) fn defer_readiness(&self) {
+    pub fn defer_readiness(&self) {
         *self.client.deferred_readiness.locked() = Some(false);
     }
 
     /// Sends the `READY=1` that was deferred, if there is one.
     #[cfg(feature = "full")]
-    pub(crate) fn release_readiness(&self) {
+    pub fn release_readiness(&self) {
         let deferred = self.client.deferred_readiness.locked().take();
         if deferred == Some(true) {
             self.notify(&[NotifyState::Ready]);
@@ -478,7 +470,7 @@ impl Os {
 
     /// Tells the keeper how soon this daemon next has to act, so that the keeper notices if it
     /// hangs instead.
-    pub(crate) fn announce_deadline(&self, within: Option<std::time::Duration>) {
+    pub fn announce_deadline(&self, within: Option<std::time::Duration>) {
         // Only a daemon is the keeper's child. A host program is never replaced, and its keeper may
         // belong to an earlier release.
         if nix::unistd::getppid().as_raw() == self.keeper() {
@@ -489,7 +481,7 @@ impl Os {
     /// Disconnects a host program from its keeper. If `ended` is set, all services have stopped and
     /// the keeper exits. Otherwise the keeper stops or keeps the services, as it was configured
     /// to.
-    pub(crate) fn disconnect(&self, ended: bool) {
+    pub fn disconnect(&self, ended: bool) {
         if ended {
             self.client.exit(0);
         }
@@ -530,17 +522,18 @@ impl Drop for Together<'_> {
 /// are not UTF-8 are encoded so that the program gets them unchanged.
 pub fn own_environment() -> impl Iterator<Item = (String, String)> {
     let text = |text: std::ffi::OsString| {
-        crate::util::values::encoding::from_bytes(text.as_encoded_bytes())
+        woodward_model::util::values::encoding::from_bytes(text.as_encoded_bytes())
     };
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
 /// Like [`own_environment`], for the variables that another process was started with. There are
 /// none if this process may not read them.
-pub(crate) fn environment_of(pid: i32) -> std::collections::BTreeMap<String, String> {
-    use crate::util::sort::CollectMap;
+pub fn environment_of(pid: i32) -> std::collections::BTreeMap<String, String> {
+    use woodward_model::util::sort::CollectMap;
 
-    let text = crate::util::values::encoding::from_bytes(&woodward_keeper::environment(pid));
+    let text =
+        woodward_model::util::values::encoding::from_bytes(&woodward_keeper::environment(pid));
     let pairs = text.split('\0').filter_map(|variable| variable.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map()
 }
@@ -567,7 +560,7 @@ pub fn original_of(state: &Path) -> Option<i32> {
 
 /// Notes in a new state directory where the cgroups of an earlier run are, given a process of its
 /// service `path`. Returns the generation for which the cgroup of that process was created.
-pub(crate) fn restore_cgroup_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
+pub fn restore_cgroup_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
     cgroup::Cgroups::restore_location(state, path, pid)
 }
 
@@ -591,14 +584,14 @@ pub fn sweep(state: &Path) {
 
 /// Kills the processes that a dead keeper has left in the cgroups of this state directory, and
 /// waits until they are gone. Does nothing while a keeper uses the directory.
-pub(crate) async fn kill_orphans(state: &Path) {
+pub async fn kill_orphans(state: &Path) {
     let Some(cgroups) = cgroup::Cgroups::previous(state) else { return };
 
     // A copied directory names the cgroups of another tree, and so may a directory from an earlier
     // boot.
     let is_own = cgroup::instance_id(state).is_ok_and(|id| cgroups.root().ends_with(id));
     if is_own && woodward_keeper::served(state).is_none() {
-        tracing::warn!("killing the services of the previous run, whose keeper is gone");
+        tracing::warn!(target: "woodward::os", "killing the services of the previous run, whose keeper is gone");
         kill_and_remove(&cgroups).await;
     }
 }
@@ -673,7 +666,7 @@ pub struct Program {
 impl Program {
     /// Returns a program that runs with woodward's user and environment, without input, limits or a
     /// sandbox.
-    pub(crate) fn plain(path: &str, command: Vec<String>) -> Program {
+    pub fn plain(path: &str, command: Vec<String>) -> Program {
         Program {
             path: path.into(),
             command,

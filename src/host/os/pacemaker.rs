@@ -7,9 +7,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use woodward_engine::Time;
+use woodward_model::util::atomic_file;
 
 use crate::os::procfs;
-use crate::util::atomic_file;
 
 /// The file in a history directory that says that Pacemaker started the last run.
 const MARKER: &str = "pacemaker";
@@ -19,7 +19,7 @@ const STOP_DEADLINE: &str = "stop-deadline";
 
 /// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible
 /// to every user.
-pub(crate) fn is_running() -> bool {
+pub fn is_running() -> bool {
     let Ok(sockets) = procfs::open("net/unix") else { return false };
     BufReader::new(sockets).split(b'\n').map_while(Result::ok).any(|line| is_its_socket(&line))
 }
@@ -34,7 +34,7 @@ fn is_its_socket(line: &[u8]) -> bool {
 
 /// Returns `hint`, which advises `woodward run`, or the hint that replaces it where Pacemaker is
 /// running.
-pub(crate) fn hint_or(hint: impl Into<String>) -> String {
+pub fn hint_or(hint: impl Into<String>) -> String {
     if !is_running() {
         return hint.into();
     }
@@ -43,12 +43,12 @@ pub(crate) fn hint_or(hint: impl Into<String>) -> String {
 }
 
 /// Returns whether the resource agent has started this process.
-pub(crate) fn is_under_agent() -> bool {
+pub fn is_under_agent() -> bool {
     std::env::var_os("OCF_RESKEY_tree").is_some()
 }
 
 /// Records whether the run that now begins in this history directory is Pacemaker's.
-pub(crate) fn mark_run(history: &Path) {
+pub fn mark_run(history: &Path) {
     let marker = history.join(MARKER);
     // Without the marker, a node only reports a tree that has left it.
     let _ = if is_under_agent() {
@@ -59,13 +59,13 @@ pub(crate) fn mark_run(history: &Path) {
 }
 
 /// Returns whether Pacemaker started the last run in this history directory.
-pub(crate) fn has_started_last_run(history: &Path) -> bool {
+pub fn has_started_last_run(history: &Path) -> bool {
     history.join(MARKER).is_file()
 }
 
 /// Sets or removes the deadline for the shutdown of the daemon with this run state directory.
 #[cfg(feature = "full")]
-pub(crate) fn set_stop_deadline(run: &Path, end: Option<Time>) -> std::io::Result<()> {
+pub fn set_stop_deadline(run: &Path, end: Option<Time>) -> std::io::Result<()> {
     let file = run.join(STOP_DEADLINE);
     match end {
         Some(end) => std::fs::write(file, end.0.to_string()),
@@ -74,7 +74,7 @@ pub(crate) fn set_stop_deadline(run: &Path, end: Option<Time>) -> std::io::Resul
 }
 
 /// Returns the deadline that the resource agent has set for this daemon's shutdown.
-pub(crate) fn stop_deadline(run: &Path) -> Option<Time> {
+pub fn stop_deadline(run: &Path) -> Option<Time> {
     if !is_under_agent() {
         return None;
     }

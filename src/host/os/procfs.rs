@@ -14,8 +14,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::util::process_status::ProcessStatus;
-use crate::util::values::encoding;
+use woodward_model::util::process_status::ProcessStatus;
+use woodward_model::util::values::encoding;
 
 /// Opens a file below `/proc`, such as `net/unix`.
 pub(crate) fn open(file: impl AsRef<Path>) -> io::Result<File> {
@@ -23,7 +23,7 @@ pub(crate) fn open(file: impl AsRef<Path>) -> io::Result<File> {
 }
 
 /// Reads a file below `/proc`.
-pub(crate) fn read(file: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+pub fn read(file: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     // These files report no size, so `fs::read` would need six reads. That matters because every
     // TCP health check comes here.
     let mut bytes = Vec::with_capacity(1024);
@@ -33,13 +33,13 @@ pub(crate) fn read(file: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 
 /// Returns the text of a file below `/proc`, such as `sys/kernel/pid_max`, without its final
 /// newline. Invalid UTF-8 is replaced.
-pub(crate) fn text(file: impl AsRef<Path>) -> Option<String> {
+pub fn text(file: impl AsRef<Path>) -> Option<String> {
     let bytes = read(file).ok()?;
     Some(String::from_utf8_lossy(bytes.strip_suffix(b"\n").unwrap_or(&bytes)).into_owned())
 }
 
 /// Lists all processes.
-pub(crate) fn pids() -> io::Result<impl Iterator<Item = i32>> {
+pub fn pids() -> io::Result<impl Iterator<Item = i32>> {
     numbered_entries(PathBuf::from("/proc"))
 }
 
@@ -56,19 +56,19 @@ pub(crate) fn without_deleted_suffix(link: &Path) -> &Path {
 
 /// The directory of a process in `/proc`. `None` stands for `self`.
 #[derive(Clone, Copy)]
-pub(crate) struct Process(Option<i32>);
+pub struct Process(Option<i32>);
 
 /// This process.
-pub(crate) const OWN: Process = Process(None);
+pub const OWN: Process = Process(None);
 
 /// Returns the process with this PID.
-pub(crate) fn of(pid: i32) -> Process {
+pub fn of(pid: i32) -> Process {
     Process(Some(pid))
 }
 
 impl Process {
     /// Returns the absolute path of one of its files.
-    pub(crate) fn path(self, file: &str) -> PathBuf {
+    pub fn path(self, file: &str) -> PathBuf {
         match self.0 {
             Some(pid) => format!("/proc/{pid}/{file}").into(),
             None => format!("/proc/self/{file}").into(),
@@ -79,7 +79,7 @@ impl Process {
         open(self.path(file))
     }
 
-    pub(crate) fn read(self, file: &str) -> io::Result<Vec<u8>> {
+    pub fn read(self, file: &str) -> io::Result<Vec<u8>> {
         read(self.path(file))
     }
 
@@ -96,18 +96,18 @@ impl Process {
     }
 
     /// Returns the target of a link, such as `cwd`.
-    pub(crate) fn link(self, file: &str) -> Option<PathBuf> {
+    pub fn link(self, file: &str) -> Option<PathBuf> {
         fs::read_link(self.path(file)).ok()
     }
 
     /// Returns the device and the inode that a link leads to, such as `root` or `ns/pid`.
-    pub(crate) fn inode(self, file: &str) -> Option<(u64, u64)> {
+    pub fn inode(self, file: &str) -> Option<(u64, u64)> {
         fs::metadata(self.path(file)).ok().map(|target| (target.dev(), target.ino()))
     }
 
     /// Returns whether its root directory differs from that of this process. It is `false` if the
     /// process cannot be inspected.
-    pub(crate) fn has_other_root(self) -> bool {
+    pub fn has_other_root(self) -> bool {
         let own = fs::metadata("/").ok().map(|root| (root.dev(), root.ino()));
         self.inode("root").is_some_and(|root| Some(root) != own)
     }
@@ -117,27 +117,27 @@ impl Process {
         text(self.path("comm"))
     }
 
-    pub(crate) fn has_name(self, name: &str) -> bool {
+    pub fn has_name(self, name: &str) -> bool {
         self.name().is_some_and(|own| own == name)
     }
 
     /// Returns its arguments, starting with the program. A zombie has none. Bytes that are not
     /// UTF-8 are represented as they are in a plan.
-    pub(crate) fn arguments(self) -> Vec<String> {
+    pub fn arguments(self) -> Vec<String> {
         let line = encoding::from_bytes(&self.read("cmdline").unwrap_or_default());
         line.split_terminator('\0').map(str::to_owned).collect()
     }
 
     /// Returns the path of its executable, even if an upgrade has replaced that file.
-    pub(crate) fn program(self) -> Option<PathBuf> {
+    pub fn program(self) -> Option<PathBuf> {
         Some(without_deleted_suffix(&self.link("exe")?).to_owned())
     }
 
-    pub(crate) fn status(self) -> ProcessStatus {
+    pub fn status(self) -> ProcessStatus {
         ProcessStatus::read(self.path("status"))
     }
 
-    pub(crate) fn cgroups(self) -> Cgroups {
+    pub fn cgroups(self) -> Cgroups {
         Cgroups::read(self.path("cgroup"))
     }
 
@@ -156,7 +156,7 @@ impl Process {
     }
 
     /// Returns the children of its main thread.
-    pub(crate) fn children(self) -> Vec<i32> {
+    pub fn children(self) -> Vec<i32> {
         self.try_children().unwrap_or_default()
     }
 
@@ -169,7 +169,7 @@ impl Process {
 }
 
 /// The cgroups of a process, one for each hierarchy. There are none if they cannot be read.
-pub(crate) struct Cgroups(String);
+pub struct Cgroups(String);
 
 impl Cgroups {
     /// Reads the `cgroup` file of a process or a thread.
@@ -178,13 +178,13 @@ impl Cgroups {
         Cgroups(String::from_utf8(read(file).unwrap_or_default()).unwrap_or_default())
     }
 
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Returns the controllers of each hierarchy, and the path of the cgroup in it. The hierarchy
     /// of cgroup v2 has no controllers.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
     }
 
@@ -197,11 +197,11 @@ impl Cgroups {
 
 /// The fields of `/proc/PID/stat` after the name. There are none if the process does not exist.
 #[derive(Default)]
-pub(crate) struct Stat(String);
+pub struct Stat(String);
 
 impl Stat {
     /// Reads the fields. A process that cannot be read is treated as if it did not exist.
-    pub(crate) fn of(pid: i32) -> Stat {
+    pub fn of(pid: i32) -> Stat {
         Stat::read(pid).unwrap_or_default()
     }
 
@@ -227,11 +227,11 @@ impl Stat {
         self.field(3)
     }
 
-    pub(crate) fn parent(&self) -> Option<i32> {
+    pub fn parent(&self) -> Option<i32> {
         self.field(4)
     }
 
-    pub(crate) fn has_terminal(&self) -> bool {
+    pub fn has_terminal(&self) -> bool {
         self.field::<i32>(7).is_some_and(|device| device != 0)
     }
 
@@ -241,7 +241,7 @@ impl Stat {
 
     /// Returns whether the process has exited. If `main` has called pthread_exit(3), the process
     /// shows as a zombie while its other threads keep running.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         matches!(self.state(), None | Some('Z' | 'X'))
             && self.threads().is_none_or(|threads| threads <= 1)
     }

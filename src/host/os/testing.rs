@@ -8,7 +8,7 @@ use super::ends_within;
 ///
 /// A child that another test has cloned holds copies of all descriptors until its exec. Until then
 /// a port stays bound, and a file stays open for writing.
-pub(crate) fn wait_for_pending_execs() {
+pub fn wait_for_pending_execs() {
     let own = std::fs::read("/proc/self/cmdline").expect("our own");
     let parent = std::process::id().to_string();
     let processes = std::fs::read_dir("/proc").expect("/proc is there").flatten();
@@ -25,7 +25,7 @@ pub(crate) fn wait_for_pending_execs() {
 }
 
 /// Returns field `n` of `/proc/PID/stat`, counted from the field after the name.
-pub(super) fn stat_field(pid: i32, n: usize) -> Option<String> {
+pub fn stat_field(pid: i32, n: usize) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(") ").next()?.split(' ').nth(n).map(str::to_owned)
 }

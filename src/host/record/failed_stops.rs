@@ -9,13 +9,13 @@ const MAX_NAMED: usize = 5;
 
 /// The failed stop commands among the events that a command has seen.
 #[derive(Default)]
-pub(crate) struct FailedStops {
+pub struct FailedStops {
     named: Vec<FactLine>,
     unnamed: usize,
 }
 
 impl FailedStops {
-    pub(crate) fn note(&mut self, event: &FactLine) {
+    pub fn note(&mut self, event: &FactLine) {
         if !event.marks().fails_stop {
             return;
         }
@@ -27,7 +27,7 @@ impl FailedStops {
     }
 
     /// Returns the text and the hint of the error, or `None` if no stop command has failed.
-    pub(crate) fn describe(&self) -> Option<(String, String)> {
+    pub fn describe(&self) -> Option<(String, String)> {
         let first = self.named.first()?;
         let describe = |event: &FactLine| {
             format!("{} is down, but did not stop cleanly: {}", event.path, printable(&event.text))
@@ -41,7 +41,7 @@ impl FailedStops {
     }
 
     /// Returns the last output before the first failure.
-    pub(crate) fn last_lines(&self) -> Vec<Line> {
+    pub fn last_lines(&self) -> Vec<Line> {
         self.named.first().map(FactLine::last_lines).unwrap_or_default()
     }
 }

@@ -6,11 +6,10 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use woodward_engine::Exit;
-
-use crate::plan::ChildPath;
-use crate::util::terminal;
-pub use crate::util::values::durations::{about, span};
-use crate::util::values::timestamps;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::terminal;
+pub use woodward_model::util::values::durations::{about, span};
+use woodward_model::util::values::timestamps;
 
 /// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and
 /// `zone` is the UTC offset in seconds.
@@ -20,7 +19,7 @@ pub fn clock(at: u64, zone: i32) -> String {
 }
 
 /// Returns the time of day of a line of output, or `--:--:--` if its time is unknown.
-pub(crate) fn line_clock(at: u64, zone: i32) -> String {
+pub fn line_clock(at: u64, zone: i32) -> String {
     if at == 0 { "--:--:--".to_owned() } else { clock(at, zone) }
 }
 
@@ -98,7 +97,7 @@ pub fn is_within(path: &str, above: &str) -> bool {
 }
 
 /// Sorts distinct paths so that each supervisor precedes its children. Siblings keep their order.
-pub(crate) fn in_tree_order<'p>(paths: impl Iterator<Item = &'p str> + Clone) -> Vec<&'p str> {
+pub fn in_tree_order<'p>(paths: impl Iterator<Item = &'p str> + Clone) -> Vec<&'p str> {
     let known: HashSet<&str> = paths.clone().collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
     let mut tops = Vec::new();
@@ -120,7 +119,7 @@ pub(crate) fn in_tree_order<'p>(paths: impl Iterator<Item = &'p str> + Clone) ->
 
 /// Returns a range of sorted keys that includes `path`, everything below it, and few others.
 /// Callers filter the keys with [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
-pub(crate) fn range_within<'m, K: std::borrow::Borrow<str> + Ord, V>(
+pub fn range_within<'m, K: std::borrow::Borrow<str> + Ord, V>(
     map: &'m BTreeMap<K, V>,
     path: &str,
 ) -> btree_map::Range<'m, K, V> {
@@ -136,7 +135,7 @@ mod tests {
 
     #[test]
     fn every_printed_timestamp_can_be_parsed() {
-        use crate::util::values::moments::moment;
+        use woodward_model::util::values::moments::moment;
         let at = 1_795_224_000_123;
         let now = 1_795_230_800_000;
         let zone = -3600 * 4;

@@ -10,7 +10,7 @@ use super::events::packed::PackedEvents;
 const NOW: u64 = 1_800_000_000_000;
 
 /// Stores each line that is an event and reads it back. Then runs the queries on these events.
-pub(crate) fn history(lines: &[&[u8]]) {
+pub fn history(lines: &[&[u8]]) {
     let mut facts: Vec<FactLine> = Vec::new();
     for line in lines {
         let mut framed = Vec::new();

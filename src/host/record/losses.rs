@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use woodward_model::util::atomic_file::{self, ORDINARY};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn_blocking};
+
 use super::events::fact::FactLine;
 use super::events::kinds::EventKind;
 use super::events::typed::Marks;
@@ -14,9 +18,6 @@ use super::events::{history, recent};
 use super::{EventCallback, Record};
 use crate::os::clock;
 use crate::os::process::started_containers::{StartedContainer, StartedContainers};
-use crate::util::atomic_file::{self, ORDINARY};
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn_blocking};
 
 /// How long a loss stays a problem, in milliseconds. No repair ends it, and monitoring that polls
 /// must still see it.
@@ -54,7 +55,7 @@ fn loss_event(kind: EventKind, subject: &str, text: String, open_until: Option<u
 
 impl Record {
     /// Opens a problem about damaged or lost `data`, which closes by itself.
-    pub(crate) fn report_loss(&self, data: &str, text: String) {
+    pub fn report_loss(&self, data: &str, text: String) {
         self.open_loss(format!("loss of {data}"), text, LOSS_IS_OPEN_FOR);
     }
 
@@ -92,12 +93,12 @@ impl Record {
 
     /// Reports that woodward exits although `subject` is not stored. `woodward shutdown` prints
     /// this event.
-    pub(crate) fn report_unwritten_at_exit(&self, subject: &str, text: &str) {
+    pub fn report_unwritten_at_exit(&self, subject: &str, text: &str) {
         self.record_at_exit(EventKind::NotKept, Some(subject), text);
     }
 
     /// Like [`Record::report_unwritten_at_exit`], for the history.
-    pub(crate) fn report_unwritten_history(&self) {
+    pub fn report_unwritten_history(&self) {
         let Some(problem) = self.0.storage_problems.locked().get(HISTORY).cloned() else { return };
         self.record_at_exit(
             EventKind::HistoryLost,
@@ -107,7 +108,7 @@ impl Record {
     }
 
     /// Gives a client of `woodward shutdown` the time to receive the reports of unwritten data.
-    pub(crate) async fn let_followers_catch_up(&self) {
+    pub async fn let_followers_catch_up(&self) {
         let has_reports = !self.0.storage_problems.locked().is_empty();
         if has_reports && self.0.facts.receiver_count() > 0 {
             tokio::time::sleep(FOLLOWER_GRACE).await;
@@ -115,13 +116,13 @@ impl Record {
     }
 
     /// Returns the Docker containers that have started from this run state.
-    pub(crate) fn started_containers(&self) -> StartedContainers {
+    pub fn started_containers(&self) -> StartedContainers {
         StartedContainers::in_run_state(&self.0.places.run)
     }
 
     /// Reports the Docker containers that may outlive woodward, which makes `woodward shutdown`
     /// fail.
-    pub(crate) async fn report_containers_at_exit(&self, containers: &[StartedContainer]) {
+    pub async fn report_containers_at_exit(&self, containers: &[StartedContainer]) {
         if containers.is_empty() {
             return;
         }
@@ -146,7 +147,7 @@ impl Record {
     }
 
     /// Repairs the history if it has been deleted or replaced. Otherwise the next event would.
-    pub(crate) fn check_history_path(&self) {
+    pub fn check_history_path(&self) {
         self.0.sinks.check_history();
     }
 
@@ -157,13 +158,13 @@ impl Record {
     }
 
     /// Waits until the history lacks events that it had, or should have had, at the last call.
-    pub(crate) async fn wait_for_history_gap(&self) {
+    pub async fn wait_for_history_gap(&self) {
         self.0.history_gap.notified().await;
     }
 
     /// Reports the lines of the history that are damaged, unless an earlier daemon has reported
     /// them.
-    pub(crate) async fn check_history(self) {
+    pub async fn check_history(self) {
         let Some(directory) = self.history_directory() else { return };
         // The first event of this daemon completes a last line that was cut off.
         self.0.sinks.history_flushed().await;

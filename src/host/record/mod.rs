@@ -15,25 +15,26 @@
 //! (`output/backpressure.rs`). Data that still does not fit is dropped and counted, and the loss is
 //! reported in the stream that lacks it.
 
-pub(crate) mod analysis;
-pub(crate) mod destinations;
-pub(crate) mod events;
-pub(crate) mod failed_stops;
+pub mod analysis;
+pub mod destinations;
+pub mod events;
+pub mod failed_stops;
 mod files;
 pub mod format;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-pub(crate) mod log_search;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
+pub mod log_search;
 mod losses;
-pub(crate) mod output;
-pub use analysis::{availability, why};
-pub use events::{history, recent, steady};
-pub(crate) mod state;
+pub mod output;
+pub(crate) use analysis::{availability, why};
+pub use events::steady;
+pub(crate) use events::{history, recent};
+pub mod state;
 #[cfg(test)]
 mod tests;
 pub mod view;
-pub(crate) mod waits;
-pub(crate) mod work;
+pub mod waits;
+pub mod work;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,35 +45,35 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, broadcast};
+use woodward_model::plan::supervisord::DropIn;
+use woodward_model::plan::{Output, Probe, WorkerPlan};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{spawn, spawn_blocking};
 
 use crate::os::channels::pipe::LogPipe;
 use crate::os::{Os, clock};
-use crate::plan::supervisord::DropIn;
-use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::task::{spawn, spawn_blocking};
 #[cfg(feature = "full")]
 use analysis::tally::{Counts, Tally};
 use analysis::why::{Known, Why};
-pub(crate) use destinations::journal::severity;
+pub use destinations::journal::severity;
 use destinations::sinks::Sinks;
 #[cfg(feature = "full")]
-pub(crate) use destinations::sinks::is_journal_unreadable;
-pub(crate) use destinations::supervisord::ProgramOutput;
+pub use destinations::sinks::is_journal_unreadable;
+pub use destinations::supervisord::ProgramOutput;
 use events::event_store::EventStore;
 use events::fact::FactLine;
 use events::kinds::EventKind;
 use events::recent::RecentEvents;
 use events::typed::{EventData, Marks};
 #[cfg(feature = "full")]
-pub(crate) use files::permissions::create_log_file;
+pub use files::permissions::create_log_file;
 use output::backpressure::Backpressure;
 #[cfg(feature = "full")]
-pub(crate) use output::last_lines::COUNT as LAST_LINES;
+pub use output::last_lines::COUNT as LAST_LINES;
 use output::last_lines::LineTimes;
-pub(crate) use output::last_lines::{WINDOW as EXCERPT_WINDOW, excerpt, masked_excerpt};
+pub use output::last_lines::{WINDOW as EXCERPT_WINDOW, excerpt, masked_excerpt};
 use output::line_seconds::LineSeconds;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;
@@ -167,7 +168,7 @@ pub struct Line {
 pub struct Record(Arc<Inner>);
 
 /// Sees every event in order as it is recorded, whereas a follower may lag and miss some.
-pub(crate) trait Observer: std::fmt::Debug + Send + Sync {
+pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Must not block or use the [`Record`].
     fn observe(&self, event: &FactLine);
 }
@@ -266,7 +267,7 @@ impl Record {
     }
 
     /// Like [`Record::open`], for a daemon that was started as `supervisord` or is an init.
-    pub(crate) fn open_as(
+    pub fn open_as(
         places: Places,
         os: Option<Os>,
         drop_in: Option<DropIn>,
@@ -313,7 +314,7 @@ impl Record {
 
         let text = format!(
             "daemon started, woodward {}, pid {}",
-            crate::util::version::own(),
+            woodward_model::util::version::own(),
             std::process::id()
         );
         let boot = clock::boot();
@@ -334,12 +335,12 @@ impl Record {
     }
 
     /// Records a [`FactLine::plain`] with the current time and no incident.
-    pub(crate) fn note(&self, path: &str, generation: u64, kind: EventKind, text: String) {
+    pub fn note(&self, path: &str, generation: u64, kind: EventKind, text: String) {
         self.fact(FactLine::plain(clock::wall(), 0, path, generation, kind, text));
     }
 
     /// Sets the observer. Only the first one is kept.
-    pub(crate) fn set_observer(&self, observer: Arc<dyn Observer>) {
+    pub fn set_observer(&self, observer: Arc<dyn Observer>) {
         let _ = self.0.observer.set(observer);
     }
 
@@ -351,12 +352,12 @@ impl Record {
     }
 
     /// Returns a message for each kind of data that cannot be written at present.
-    pub(crate) fn storage_problems(&self) -> Vec<String> {
+    pub fn storage_problems(&self) -> Vec<String> {
         self.0.storage_problems.locked().values().cloned().collect()
     }
 
     /// Records an event when writing `subject` begins to fail, and another when it works again.
-    pub(crate) fn set_storage_problem(&self, subject: &str, problem: Option<String>) {
+    pub fn set_storage_problem(&self, subject: &str, problem: Option<String>) {
         let has_failed = self.0.storage_problems.locked().contains_key(subject);
         let (kind, text) = match problem {
             Some(text) if !has_failed => (EventKind::NotKept, text),
@@ -373,7 +374,7 @@ impl Record {
     /// Returns the events in memory that follow number `seq`, oldest first, except those of
     /// children that have only ever started.
     #[cfg(feature = "full")]
-    pub(crate) fn notable_facts_after(&self, seq: u64) -> Vec<FactLine> {
+    pub fn notable_facts_after(&self, seq: u64) -> Vec<FactLine> {
         self.0.store.locked().notable_after(seq)
     }
 
@@ -383,13 +384,13 @@ impl Record {
     }
 
     /// Returns the oldest event from which the events in memory have no gap.
-    pub(crate) fn complete_from(&self) -> Option<FactLine> {
+    pub fn complete_from(&self) -> Option<FactLine> {
         self.0.store.locked().complete_from()
     }
 
     /// Returns the latest events of exactly this path, oldest first.
     #[cfg(feature = "full")]
-    pub(crate) fn latest_facts(&self, path: &str) -> Vec<FactLine> {
+    pub fn latest_facts(&self, path: &str) -> Vec<FactLine> {
         self.0.store.locked().latest(path, analysis::escalation::LATEST_EVENTS)
     }
 
@@ -441,14 +442,14 @@ impl Record {
     }
 
     /// Returns the number of subscriptions to the events.
-    #[cfg(test)]
-    pub(crate) fn event_followers(&self) -> usize {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn event_followers(&self) -> usize {
         self.0.facts.receiver_count()
     }
 
     /// Returns the incident and the cause of the last change of `path`.
     #[cfg(feature = "full")]
-    pub(crate) fn cause_of(&self, path: &str) -> Option<why::Cause> {
+    pub fn cause_of(&self, path: &str) -> Option<why::Cause> {
         let facts = {
             let store = self.0.store.locked();
             let incident = store
@@ -469,7 +470,7 @@ impl Record {
     }
 
     /// Explains the last change of a path. `children` has the records around it.
-    pub(crate) fn explain(&self, path: &str, children: &[state::ChildState], zone: i32) -> Why {
+    pub fn explain(&self, path: &str, children: &[state::ChildState], zone: i32) -> Why {
         let facts = {
             let store = self.0.store.locked();
             let mut incidents: Vec<u64> =
@@ -535,7 +536,7 @@ impl Record {
     }
 
     /// Like [`Record::forget`], but also for a supervisor whose children have been forgotten.
-    pub(crate) fn forget_subtree(&self, path: &str) {
+    pub fn forget_subtree(&self, path: &str) {
         self.forget(path);
         LogPipe::remove_directory(&self.0.places.run, path);
     }
@@ -571,7 +572,7 @@ impl Record {
     }
 
     /// Like [`Record::dropped`], for all children at and below `top` that have dropped lines.
-    pub(crate) fn dropped_within(&self, top: &str) -> BTreeMap<Arc<str>, u64> {
+    pub fn dropped_within(&self, top: &str) -> BTreeMap<Arc<str>, u64> {
         let mut counts = BTreeMap::new();
         for source in self.0.streams.locked().within(&[top.to_owned()]) {
             let count = source.losses.dropped();
@@ -608,12 +609,12 @@ impl Record {
     }
 
     /// Returns the directory whose files outlast a reboot, if there is one.
-    pub(crate) fn history_directory(&self) -> Option<PathBuf> {
+    pub fn history_directory(&self) -> Option<PathBuf> {
         self.0.places.history.clone()
     }
 
     /// Saves the times of the last lines for the daemon that replaces this one.
-    pub(crate) fn save_line_times(&self) {
+    pub fn save_line_times(&self) {
         let mut times = LineTimes::default();
         for (pipe, source) in &self.0.streams.locked().by_path {
             times.add(pipe, source);
@@ -622,12 +623,12 @@ impl Record {
     }
 
     /// Lets the next daemon know that this one has not crashed.
-    pub(crate) fn note_upgrade(&self) {
+    pub fn note_upgrade(&self) {
         recent::leave_upgrade_marker(&self.0.places.run);
     }
 
     /// Like [`Record::close`], but for a daemon that may record more afterwards.
-    pub(crate) async fn flush(&self) {
+    pub async fn flush(&self) {
         self.flush_events();
         self.settled().await;
         self.wait_for_sinks().await;
@@ -749,9 +750,9 @@ impl Inner {
     }
 
     fn record_event(&self, mut line: FactLine) {
-        crate::util::secrets::hide_string(&mut line.text);
+        woodward_model::util::secrets::hide_string(&mut line.text);
         for value in line.fields.values_mut() {
-            crate::util::secrets::hide_json(value);
+            woodward_model::util::secrets::hide_json(value);
         }
 
         if line.path.is_empty() {

@@ -4,9 +4,9 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::sync::Locked;
 
 use super::format::{clock, from_rfc3339, rfc3339};
-use crate::util::sync::Locked;
 
 /// One supervisor or service, as `status --json` prints it. Keys may be added, but are never
 /// renamed.
@@ -88,8 +88,8 @@ fn move_timestamp(text: &mut String, by: i64) {
 }
 
 /// Returns the row of a service about which nothing is known.
-#[cfg(test)]
-pub(crate) fn blank(path: &str) -> Row {
+#[cfg(any(test, feature = "testing"))]
+pub fn blank(path: &str) -> Row {
     super::state::ChildState::blank(path).to_row()
 }
 
@@ -207,7 +207,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(at: String, text: String) -> Failure {
+    #[doc(hidden)]
+    pub fn new(at: String, text: String) -> Failure {
         Failure { at, text }
     }
 }
@@ -220,7 +221,8 @@ impl HealthRecord {
 
     /// Returns the number of checks missed since the last successful one, without those that are
     /// excused.
-    pub(crate) fn failing(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn failing(&self) -> u32 {
         let checks = self.lock();
         checks.failing.saturating_sub(checks.excused)
     }
@@ -242,11 +244,13 @@ impl HealthRecord {
     }
 
     /// Describes the last reading of the memory mark, if it was above the mark.
-    pub(crate) fn above_memory_mark(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn above_memory_mark(&self) -> Option<String> {
         self.lock().above_memory_mark.clone()
     }
 
-    pub(crate) fn set_above_memory_mark(&self, reading: Option<String>) {
+    #[doc(hidden)]
+    pub fn set_above_memory_mark(&self, reading: Option<String>) {
         self.lock().above_memory_mark = reading;
     }
 
@@ -254,7 +258,8 @@ impl HealthRecord {
         self.lock().unhealthy_since
     }
 
-    pub(crate) fn set_unhealthy_since(&self, since: Option<woodward_engine::Time>) {
+    #[doc(hidden)]
+    pub fn set_unhealthy_since(&self, since: Option<woodward_engine::Time>) {
         self.lock().unhealthy_since = since;
     }
 
@@ -262,13 +267,15 @@ impl HealthRecord {
         self.lock().worked_for
     }
 
-    pub(crate) fn set_worked_for(&self, uptime: std::time::Duration) {
+    #[doc(hidden)]
+    pub fn set_worked_for(&self, uptime: std::time::Duration) {
         self.lock().worked_for = uptime;
     }
 
     /// Forgets the latest checks that have not succeeded, because the service is not expected to
     /// work.
-    pub(crate) fn forget_misses(&self) {
+    #[doc(hidden)]
+    pub fn forget_misses(&self) {
         let mut checks = self.lock();
         checks.failing = 0;
         checks.excused = 0;
@@ -276,14 +283,16 @@ impl HealthRecord {
     }
 
     /// Like [`HealthRecord::forget_misses`], for the excused checks alone.
-    pub(crate) fn forget_excused(&self) {
+    #[doc(hidden)]
+    pub fn forget_excused(&self) {
         let mut checks = self.lock();
         checks.failing = checks.failing.saturating_sub(checks.excused);
         checks.excused = 0;
     }
 
     /// Counts a failed check that a dependency excuses.
-    pub(crate) fn count_excused(&self) {
+    #[doc(hidden)]
+    pub fn count_excused(&self) {
         let mut checks = self.lock();
         checks.not_run = 0;
         checks.health.asked = checks.health.asked.saturating_add(1);
@@ -292,20 +301,23 @@ impl HealthRecord {
     }
 
     /// Excuses all checks that have failed since the last successful one.
-    pub(crate) fn excuse_misses(&self) {
+    #[doc(hidden)]
+    pub fn excuse_misses(&self) {
         let mut checks = self.lock();
         checks.excused = checks.failing;
     }
 
     /// Counts a check that woodward could not run.
-    pub(crate) fn count_not_run(&self, why: &str) {
+    #[doc(hidden)]
+    pub fn count_not_run(&self, why: &str) {
         let mut checks = self.lock();
         checks.why_not_run = Some(why.into());
         checks.not_run = checks.not_run.saturating_add(1);
     }
 
     /// Counts the result of one check.
-    pub(crate) fn count_check(&self, succeeded: bool) {
+    #[doc(hidden)]
+    pub fn count_check(&self, succeeded: bool) {
         let mut checks = self.lock();
         checks.not_run = 0;
         checks.health.asked = checks.health.asked.saturating_add(1);
@@ -324,7 +336,8 @@ impl HealthRecord {
     }
 
     /// Updates the results.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Health)) {
+    #[doc(hidden)]
+    pub fn change(&self, change: impl FnOnce(&mut Health)) {
         change(&mut self.lock().health);
     }
 }
@@ -374,9 +387,10 @@ pub struct Held {
     pub until: Option<String>,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl Held {
-    pub(crate) fn new(by: &str, text: Option<String>, until: Option<String>) -> Held {
+    #[doc(hidden)]
+    pub fn new(by: &str, text: Option<String>, until: Option<String>) -> Held {
         Held { by: by.to_owned(), text, until }
     }
 }
@@ -397,7 +411,8 @@ pub struct Limit {
 }
 
 impl Limit {
-    pub(crate) const fn new(
+    #[doc(hidden)]
+    pub const fn new(
         used: u32,
         intensity: u32,
         period: u32,

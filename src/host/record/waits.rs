@@ -3,18 +3,17 @@
 use std::hash::{BuildHasher, RandomState};
 
 use serde::{Deserialize, Serialize};
-
-use crate::util::values::timestamps::Timestamp;
+use woodward_model::util::values::timestamps::Timestamp;
 
 /// Returns a random ID for a wait, which is short enough to type.
-pub(crate) fn new_id() -> String {
+pub fn new_id() -> String {
     format!("{:08x}", RandomState::new().hash_one(0_u8) >> 32)
 }
 
 /// A planned operation that busy services delay, or have delayed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct OpenWait {
+pub struct OpenWait {
     /// It stays the same when the daemon is replaced.
     pub id: String,
     pub kind: WaitKind,
@@ -40,18 +39,18 @@ pub(crate) struct OpenWait {
 
 impl OpenWait {
     /// Returns whether the operation is being delayed now.
-    pub(crate) fn is_delayed(&self) -> bool {
+    pub fn is_delayed(&self) -> bool {
         !self.services.is_empty()
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         matches!(self.state, WaitState::Done | WaitState::Cancelled)
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WaitKind {
+pub enum WaitKind {
     Restart,
     Stop,
     Removal,
@@ -66,7 +65,7 @@ pub(crate) enum WaitKind {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WaitState {
+pub enum WaitState {
     /// The operation has begun. Each stop signal still waits until its service is idle.
     Proceeding,
     /// The operation is over. This does not say that its services have come up.
@@ -81,7 +80,7 @@ pub(crate) enum WaitState {
 /// A service that delays an operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct AwaitedService {
+pub struct AwaitedService {
     pub path: String,
     /// The host of the service, unless it runs on this one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,7 +92,7 @@ pub(crate) struct AwaitedService {
 
 impl AwaitedService {
     /// Returns the path, followed by the host of a remote service.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.host
             .as_ref()
             .map_or_else(|| self.path.clone(), |host| format!("{} on {host}", self.path))
@@ -102,7 +101,7 @@ impl AwaitedService {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WaitReason {
+pub enum WaitReason {
     /// Its `drain` command has not finished.
     Draining,
     /// Its probe gives no answer, and the last answer was not "idle".
@@ -116,7 +115,7 @@ pub(crate) enum WaitReason {
 
 impl WaitReason {
     /// Returns the words that complete "the service is …".
-    pub(crate) fn text(self) -> &'static str {
+    pub fn text(self) -> &'static str {
         match self {
             WaitReason::Busy => "busy",
             WaitReason::Draining => "being drained",
@@ -129,7 +128,7 @@ impl WaitReason {
 /// The state of a service's `busy` probe and of its `drain` and `resume` commands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Protection {
+pub struct Protection {
     /// Whether `drain` has been run, and `resume` has not succeeded since.
     pub drained: bool,
     /// The dependency that an operation has stopped, and that must be up before the service is

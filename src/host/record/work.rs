@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sync::Locked;
 
 use super::events::fact::FactLine;
 use super::events::kinds::EventKind;
 use super::events::typed::EventData;
 use super::state::ChildState;
 use super::view::State;
-use crate::plan::ChildPath;
-use crate::util::sync::Locked;
 
 /// The work that is under way in the children that a command would stop, and in their dependents.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct WorkAtRisk {
+pub struct WorkAtRisk {
     /// The paths that the command would wait for.
     pub awaited: Vec<String>,
     /// The paths whose work it would interrupt.
@@ -28,7 +28,7 @@ pub(crate) struct WorkAtRisk {
 impl WorkAtRisk {
     /// Examines the rows at and below `stops`. `waits` is whether the command waits for busy
     /// services.
-    pub(crate) fn find(rows: &[ChildState], stops: &BTreeSet<&str>, waits: bool) -> WorkAtRisk {
+    pub fn find(rows: &[ChildState], stops: &BTreeSet<&str>, waits: bool) -> WorkAtRisk {
         let is_stopped = |row: &&ChildState| {
             ChildPath::new(&row.path).with_ancestors().any(|it| stops.contains(it))
         };
@@ -46,22 +46,22 @@ impl WorkAtRisk {
 
     /// Adds the services that the daemon would wait for. The rows do not show which of them rely on
     /// a child that is stopped.
-    pub(crate) fn add_awaited(&mut self, paths: Vec<String>) {
+    pub fn add_awaited(&mut self, paths: Vec<String>) {
         let known: BTreeSet<&String> = self.awaited.iter().collect();
         let missing: Vec<String> = paths.into_iter().filter(|path| !known.contains(path)).collect();
         self.awaited.extend(missing);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.awaited.is_empty() && self.cut.is_empty()
     }
 
-    pub(crate) fn cut_if_any(&self) -> Option<Vec<String>> {
+    pub fn cut_if_any(&self) -> Option<Vec<String>> {
         (!self.cut.is_empty()).then(|| self.cut.clone())
     }
 
     /// Returns the lines of a preview.
-    pub(crate) fn describe(&self) -> Vec<String> {
+    pub fn describe(&self) -> Vec<String> {
         let lists = [
             ("would wait for the work of", &self.awaited),
             ("would cut short the work of", &self.cut),
@@ -74,22 +74,22 @@ impl WorkAtRisk {
 
 /// The paths whose work has been interrupted, according to the events of one command.
 #[derive(Default)]
-pub(crate) struct CutWork(Mutex<BTreeSet<String>>);
+pub struct CutWork(Mutex<BTreeSet<String>>);
 
 impl CutWork {
-    pub(crate) fn note(&self, event: &FactLine) {
+    pub fn note(&self, event: &FactLine) {
         if is_about_cut_work(event) {
             self.0.locked().insert(event.path.clone());
         }
     }
 
-    pub(crate) fn paths(&self) -> Vec<String> {
+    pub fn paths(&self) -> Vec<String> {
         self.0.locked().iter().cloned().collect()
     }
 }
 
 /// Returns whether an event says that work was interrupted.
-pub(crate) fn is_about_cut_work(event: &FactLine) -> bool {
+pub fn is_about_cut_work(event: &FactLine) -> bool {
     match event.event_kind() {
         EventKind::WorkCut | EventKind::BusyExpired => true,
         EventKind::Killed => event.marks().cut_off,

@@ -4,27 +4,28 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use woodward_model::tree::Options;
+use woodward_model::tree::syntax::head;
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sort::StableSort;
+
 use super::{Settings, file};
-use crate::tree::Options;
-use crate::tree::syntax::head;
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input;
-use crate::util::report::print_stderr;
-use crate::util::sort::StableSort;
 
 /// The `trees` directory that the system units name.
-pub(crate) const SYSTEM_DIRECTORY: &str = "/etc/woodward/trees";
+pub const SYSTEM_DIRECTORY: &str = "/etc/woodward/trees";
 
-pub(crate) type Environment = BTreeMap<String, String>;
+pub type Environment = BTreeMap<String, String>;
 
 /// Returns whether this process has settings that a unit would not get.
-pub(crate) fn has_own_settings() -> bool {
+pub fn has_own_settings() -> bool {
     let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     is_set("WOODWARD_SETTINGS") || is_set("WOODWARD_TREES")
 }
 
 /// Returns the directory whose trees start at boot for this user.
-pub(crate) fn directory() -> Option<PathBuf> {
+pub fn directory() -> Option<PathBuf> {
     let trees = super::load(&[]).ok()?.settings.trees;
     if nix::unistd::geteuid().is_root()
         || (has_own_settings() && trees != Path::new(SYSTEM_DIRECTORY))
@@ -44,7 +45,7 @@ fn user_directory() -> Option<PathBuf> {
 
 /// Returns the directories from which a unit may start trees: that of the setting `trees`, and
 /// those that the packaged units name whatever the setting is.
-pub(crate) fn all_directories(settings: Option<&Settings>) -> Vec<PathBuf> {
+pub fn all_directories(settings: Option<&Settings>) -> Vec<PathBuf> {
     let mut all = vec![PathBuf::from(SYSTEM_DIRECTORY)];
     all.extend(settings.and_then(|settings| std::path::absolute(&settings.trees).ok()));
     all.extend(user_directory());
@@ -55,13 +56,13 @@ pub(crate) fn all_directories(settings: Option<&Settings>) -> Vec<PathBuf> {
 }
 
 /// Returns the options for reading a tree as it would run on this host.
-pub(crate) fn tree_options() -> Options {
+pub fn tree_options() -> Options {
     let settings = super::load(&[]).ok().map(|loaded| loaded.settings);
     Options { trees: all_directories(settings.as_ref()), ..Options::of_this_process() }
 }
 
 /// Returns the tree files in `directory`, sorted by name.
-pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
+pub fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut files = input::list(directory).unwrap_or_default();
     files.retain(|file| is_toml(file));
     files.stable_sort();
@@ -69,12 +70,12 @@ pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the tree files that start at boot for this user.
-pub(crate) fn installed() -> Vec<PathBuf> {
+pub fn installed() -> Vec<PathBuf> {
     directory().map(|directory| entries(&directory)).unwrap_or_default()
 }
 
 /// Returns the file in the boot directory that starts the tree in `file`.
-pub(crate) fn entry_of_file(file: &Path) -> Option<PathBuf> {
+pub fn entry_of_file(file: &Path) -> Option<PathBuf> {
     let target = input::resolved(&head::follow_pointer(file));
     entries(&directory()?)
         .into_iter()
@@ -82,16 +83,16 @@ pub(crate) fn entry_of_file(file: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the ID of the tree that an entry starts, or the entry's name if the ID is not a literal.
-pub(crate) fn tree_of(entry: &Path) -> String {
+pub fn tree_of(entry: &Path) -> String {
     head::literal_tree_id(entry).unwrap_or_else(|| head::name_of(entry))
 }
 
-pub(crate) fn environment_file(entry: &Path) -> PathBuf {
+pub fn environment_file(entry: &Path) -> PathBuf {
     entry.with_extension("environment.json")
 }
 
 /// Returns the variables that were kept for an entry.
-pub(crate) fn kept_environment(entry: &Path) -> Environment {
+pub fn kept_environment(entry: &Path) -> Environment {
     let path = environment_file(entry);
     // A service that may write to the directory of a tree file must not choose the environment of
     // the others.
@@ -108,7 +109,7 @@ pub(crate) fn kept_environment(entry: &Path) -> Environment {
 
 /// Returns the variables of a woodward that runs all these entries. Their search paths are joined,
 /// and of other values the first one applies.
-pub(crate) fn environment(entries: &[PathBuf]) -> Environment {
+pub fn environment(entries: &[PathBuf]) -> Environment {
     let mut all = Environment::new();
     for (name, value) in entries.iter().flat_map(|entry| kept_environment(entry)) {
         match all.get_mut(&name) {

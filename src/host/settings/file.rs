@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::safe_path;
-use crate::util::input::{self, READ_TIMEOUT, Silence, limits};
-use crate::util::values::encoding;
+use woodward_model::safe_path;
+use woodward_model::util::input::{self, READ_TIMEOUT, Silence, limits};
+use woodward_model::util::values::encoding;
 
 /// Reads a file and decodes it as text.
 pub fn text(file: &Path) -> io::Result<String> {

@@ -1,10 +1,10 @@
 //! The syntax of `webhook_headers`: headers of the form `NAME: VALUE`, separated by commas.
 
-use crate::util::secrets::HIDDEN;
+use woodward_model::util::secrets::HIDDEN;
 
 /// Returns the name and the value if `part`, the text between two commas, starts a header. Any
 /// other part continues the value of the previous header.
-pub(crate) fn split(part: &str) -> Option<(&str, &str)> {
+pub fn split(part: &str) -> Option<(&str, &str)> {
     // `https://` is the start of a URL, not a name.
     let (name, value) = part.split_once(':').filter(|(_, value)| !value.starts_with("//"))?;
     let name = name.trim();

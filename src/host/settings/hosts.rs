@@ -1,17 +1,17 @@
 //! The `[hosts]` table, which names groups of hosts for `-H`. Only files can set it.
 
-use crate::util::sort::StableSort;
+use woodward_model::util::sort::StableSort;
 
 /// The selector for the hosts of all groups.
-pub(crate) const ALL: &str = "all";
+pub const ALL: &str = "all";
 
 /// The groups of hosts, in the order in which they were written.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Groups(Vec<(String, Vec<String>)>);
+pub struct Groups(Vec<(String, Vec<String>)>);
 
 impl Groups {
     /// Adds a group, or replaces the group of that name.
-    pub(crate) fn set(&mut self, name: &str, hosts: Vec<String>) {
+    pub fn set(&mut self, name: &str, hosts: Vec<String>) {
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = hosts,
             None => self.0.push((name.to_owned(), hosts)),
@@ -19,13 +19,13 @@ impl Groups {
     }
 
     #[cfg(feature = "full")]
-    pub(crate) fn get(&self, name: &str) -> Option<&[String]> {
+    pub fn get(&self, name: &str) -> Option<&[String]> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, hosts)| hosts.as_slice())
     }
 
     /// Returns the hosts of all groups. A host may occur several times.
     #[cfg(feature = "full")]
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
+    pub fn hosts(&self) -> impl Iterator<Item = &String> {
         self.0.iter().flat_map(|(_, hosts)| hosts)
     }
 
@@ -74,7 +74,7 @@ fn read_group(name: &str, list: &toml::de::DeValue<'_>) -> Result<Vec<String>, S
 
 /// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh
 /// substitutes host names into the shell commands of its configuration.
-pub(crate) fn check_host_name(name: &str) -> Result<(), &'static str> {
+pub fn check_host_name(name: &str) -> Result<(), &'static str> {
     let is_valid = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric() || "_:".contains(c))
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c))

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-
-use crate::util::values::durations;
-use crate::util::values::quantities;
+use woodward_model::util::values::durations;
+use woodward_model::util::values::quantities;
 
 /// The definition of one setting.
 #[derive(Debug)]
@@ -369,13 +368,13 @@ pub fn names() -> impl Iterator<Item = &'static str> + Clone {
 }
 
 /// Returns the setting with this name.
-pub fn find(name: &str) -> Option<&'static Key> {
+pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
 impl Key {
     /// Returns the name of the setting's environment variable.
-    pub fn variable(&self) -> String {
+    pub(crate) fn variable(&self) -> String {
         format!("WOODWARD_{}", self.name.to_uppercase())
     }
 
@@ -386,7 +385,7 @@ impl Key {
     }
 
     /// Checks that `text` is a valid value. The error is meant to be printed after `KEY: `.
-    pub fn check(&self, text: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, text: &str) -> Result<(), String> {
         let allowed = |why: String| Err(format!("{why}; allowed: {}", self.takes.allowed()));
 
         match self.takes {
@@ -420,7 +419,7 @@ impl Key {
             Takes::Name => Ok(()),
             Takes::Word(words) if words.contains(&text) => Ok(()),
             Takes::Word(words) => {
-                let near = crate::util::values::nearest(text, words.iter().copied());
+                let near = woodward_model::util::values::nearest(text, words.iter().copied());
                 let near =
                     near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
                 allowed(format!("unknown value \"{text}\"{near}"))
@@ -446,7 +445,7 @@ impl Key {
 
 impl Takes {
     /// Returns whether a file may also give the value as a TOML list.
-    pub fn is_list(self) -> bool {
+    pub(crate) fn is_list(self) -> bool {
         matches!(self, Takes::Texts(_) | Takes::Urls(_))
     }
 
@@ -516,7 +515,7 @@ fn split_urls(text: &str) -> Vec<String> {
 fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };
-    let url = crate::util::secrets::hide_webhook(url);
+    let url = woodward_model::util::secrets::hide_webhook(url);
     if !matches!(&*scheme, "http" | "https") {
         Some(format!("\"{url}\" does not start with http:// or https://"))
     } else if rest.is_empty() || rest.starts_with([':', '/']) {
@@ -543,12 +542,12 @@ impl From<String> for Urls {
 /// A size in bytes, written like `"512K"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Size(pub u64);
+pub struct Size(pub(crate) u64);
 
 /// A non-negative integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Count(pub u32);
+pub struct Count(pub(crate) u32);
 
 /// A duration, written like `"1m30s"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -578,7 +577,7 @@ impl TryFrom<String> for Span {
 
 impl Size {
     /// Returns the size as a `usize`, saturating if it does not fit.
-    pub fn bytes(self) -> usize {
+    pub(crate) fn bytes(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
 }

@@ -4,8 +4,9 @@
 //! feature reads no files. It merges only the defaults, the environment and the flags, and the last
 //! value of a key wins.
 
+use woodward_model::util::sort::StableSort;
+
 use super::{Setting, Settings, keys};
-use crate::util::sort::StableSort;
 
 /// The validated values from one source.
 #[derive(Clone, Debug, Default)]

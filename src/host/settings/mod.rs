@@ -15,11 +15,11 @@
 //! is reported with its position. The keeper, which is the parent of all other processes, reads no
 //! settings.
 
-pub(crate) mod boot;
+pub mod boot;
 pub mod file;
-pub(crate) mod headers;
+pub mod headers;
 #[cfg(feature = "config")]
-pub(crate) mod hosts;
+pub mod hosts;
 pub mod keys;
 mod layers;
 mod read;
@@ -30,10 +30,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::secrets;
 
-use crate::util::secrets;
 pub use read::{Flag, Sources};
-pub(crate) use read::{file_to_edit, home, ignore_personal_file};
+pub use read::{file_to_edit, home, ignore_personal_file};
 
 /// The typed values of all settings. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -264,7 +264,7 @@ pub struct Setting {
 
 impl Setting {
     /// Returns the setting as it may be shown, without passwords and keys.
-    pub(crate) fn masked(self) -> Setting {
+    pub fn masked(self) -> Setting {
         let value = match self.key.as_str() {
             "webhook" => secrets::hide_webhook(&self.value),
             // The token in the path may be too short to be recognized.
@@ -298,7 +298,7 @@ pub struct Loaded {
 
 impl Loaded {
     /// Returns the warnings about invalid alert settings.
-    pub(crate) fn ignored(&self) -> impl Iterator<Item = &String> {
+    pub fn ignored(&self) -> impl Iterator<Item = &String> {
         self.doubtful.iter().filter(|warning| warning.starts_with(read::IGNORED))
     }
 }

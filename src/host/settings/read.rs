@@ -6,17 +6,18 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[cfg(feature = "config")]
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::sort::CollectMap;
+#[cfg(feature = "config")]
+use woodward_model::util::sort::StableSort;
+#[cfg(feature = "config")]
+use woodward_model::util::values::encoding;
+use woodward_model::util::values::nearest;
+
+#[cfg(feature = "config")]
 use super::hosts::Groups;
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
-#[cfg(feature = "config")]
-use crate::util::diagnostic::source::is_toml;
-use crate::util::sort::CollectMap;
-#[cfg(feature = "config")]
-use crate::util::sort::StableSort;
-#[cfg(feature = "config")]
-use crate::util::values::encoding;
-use crate::util::values::nearest;
 
 /// The key and value of a `--set KEY=VALUE` flag.
 pub type Flag = (String, String);
@@ -65,7 +66,7 @@ pub struct Sources {
 /// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the
 /// previous user, so the user database decides if `HOME` is unset, or is a directory of another
 /// user that this one cannot write to.
-pub(crate) fn home() -> Option<PathBuf> {
+pub fn home() -> Option<PathBuf> {
     use nix::unistd::{AccessFlags, access, geteuid};
     use std::os::unix::fs::MetadataExt;
     let uid = geteuid().as_raw();
@@ -77,8 +78,10 @@ pub(crate) fn home() -> Option<PathBuf> {
     if given.as_ref().is_some_and(|dir| !is_foreign(dir)) {
         return given;
     }
-    let listed =
-        crate::plan::accounts::login(uid).ok().flatten().map(|login| PathBuf::from(login.home));
+    let listed = woodward_model::plan::accounts::login(uid)
+        .ok()
+        .flatten()
+        .map(|login| PathBuf::from(login.home));
     listed.filter(|dir| owner(dir) == Some(uid)).or(given)
 }
 
@@ -86,12 +89,12 @@ static IGNORES_PERSONAL_FILE: AtomicBool = AtomicBool::new(false);
 
 /// Keeps this process from reading the settings in the user's home directory. `supervisord` has no
 /// such file, and after `user=` its `HOME` is still that of root.
-pub(crate) fn ignore_personal_file() {
+pub fn ignore_personal_file() {
     IGNORES_PERSONAL_FILE.store(true, Ordering::Relaxed);
 }
 
 /// Returns the settings file that a hint should name to this user.
-pub(crate) fn file_to_edit() -> String {
+pub fn file_to_edit() -> String {
     let Sources { mut files, named, .. } = Sources::here();
     let file = named.filter(|file| file.as_os_str() != "/dev/null").or(files.pop());
     file.unwrap_or_default().display().to_string()
@@ -162,13 +165,16 @@ impl Sources {
             layers.extend(read_file(file, self.named.is_some(), problems, groups));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
-            let mut files = crate::util::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
-                if error.kind() == std::io::ErrorKind::TimedOut {
-                    problems
-                        .push(format!("{}: error: cannot read it: {error}", drop_ins.display()));
-                }
-                Vec::new()
-            });
+            let mut files =
+                woodward_model::util::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
+                    if error.kind() == std::io::ErrorKind::TimedOut {
+                        problems.push(format!(
+                            "{}: error: cannot read it: {error}",
+                            drop_ins.display()
+                        ));
+                    }
+                    Vec::new()
+                });
             files.retain(|file| is_toml(file));
             files.stable_sort();
             layers.extend(files.iter().filter_map(|file| read_file(file, true, problems, groups)));
@@ -179,7 +185,7 @@ impl Sources {
     /// Returns the groups in the `[hosts]` tables of the files. [`Sources::layers`] reports their
     /// errors.
     #[cfg(feature = "full")]
-    pub(crate) fn host_groups(&self) -> Groups {
+    pub fn host_groups(&self) -> Groups {
         let mut groups = Groups::default();
         self.read_files_and_groups(&mut Problems::default(), &mut groups);
         groups
@@ -250,7 +256,7 @@ fn read_file(
 ) -> Option<Layer> {
     use toml::de::DeTable;
 
-    use crate::util::input::limits::ERRORS;
+    use woodward_model::util::input::limits::ERRORS;
 
     let name = file.display();
     let bytes = match super::file::read(file) {
@@ -276,7 +282,7 @@ fn read_file(
         }
     };
 
-    if let Err(exceeded) = crate::util::input::check_toml(&text) {
+    if let Err(exceeded) = woodward_model::util::input::check_toml(&text) {
         problems.push(format!("{name}: error: cannot read it: {exceeded}"));
         return None;
     }
@@ -297,7 +303,7 @@ fn read_file(
         let (line, column) = place(error.span().map_or(0, |span| span.start));
         problems.push(format!(
             "{name}:{line}:{column}: error: {}",
-            crate::util::diagnostic::toml_message(error).replace('\n', ", ")
+            woodward_model::util::diagnostic::toml_message(error).replace('\n', ", ")
         ));
     }
     if !errors.is_empty() {

@@ -133,7 +133,7 @@ fn a_misspelled_setting_variable_produces_a_warning() {
 
 #[test]
 fn the_example_names_every_key_with_its_default() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/woodward.toml");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/woodward.toml");
     let text = std::fs::read_to_string(path).expect("the example is there");
     let written: Vec<&str> = text
         .lines()

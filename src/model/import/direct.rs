@@ -7,7 +7,7 @@ use super::{Asked, procfile, supervisord};
 use crate::tree::syntax::foreign::{self, Converted, Format, Request};
 
 /// Makes this process accept both formats wherever it reads a tree file.
-pub(crate) fn enable() {
+pub fn enable() {
     foreign::convert_with(convert);
 }
 
@@ -35,7 +35,7 @@ fn convert(request: &Request<'_>) -> Option<Result<Converted, Vec<String>>> {
 }
 
 /// Returns the request for reading `file` with the environment of this process.
-pub(crate) fn asked_here(file: &Path) -> Asked {
+pub fn asked_here(file: &Path) -> Asked {
     let crate::tree::Options { environment, host, .. } = crate::tree::Options::of_this_process();
     Asked { file: file.to_owned(), id: None, tree: None, environment, host }
 }

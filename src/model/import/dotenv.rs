@@ -131,7 +131,7 @@ pub fn mark_differences(mut variables: Vec<Variable>, bytes: &[u8]) -> Vec<Varia
 
 /// Parses a file as foreman does, and returns its variables in order. Quotes are removed only if
 /// they enclose the whole value.
-pub fn read_for_foreman(text: &str) -> Vec<(String, String)> {
+pub(crate) fn read_for_foreman(text: &str) -> Vec<(String, String)> {
     let pair = |line: &str| {
         let line = line.trim_start();
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
@@ -179,7 +179,7 @@ fn has_known_escapes(text: &str) -> bool {
 }
 
 /// Returns the offset of the closing quote.
-pub fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
+pub(crate) fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {
         let ends = c == quote && !escaped;
@@ -210,7 +210,7 @@ fn unescape(text: &str) -> String {
 
 /// Returns whether woodward reads a file exactly as foreman does, and without a warning about
 /// quotes or escapes.
-pub fn is_same_for_foreman(text: &str, bytes: &[u8]) -> bool {
+pub(crate) fn is_same_for_foreman(text: &str, bytes: &[u8]) -> bool {
     is_plain(text) && values_of(bytes) == Some(read_for_foreman(text).into_iter().collect())
 }
 

@@ -6,7 +6,7 @@ use crate::util::input::limits::VALUE_SIZE;
 
 /// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in
 /// Python, any other use of `%` is an error.
-pub fn expand_percent(
+pub(crate) fn expand_percent(
     text: &str,
     value: &mut dyn FnMut(&str) -> Option<String>,
 ) -> Result<String, String> {
@@ -77,7 +77,7 @@ fn format_value(value: &str, format: &str, kind: &str) -> Option<String> {
 }
 
 /// Parses a list of assignments such as `A="x,y",B=z`. Any one token may separate two assignments.
-pub fn parse_assignments(text: &str) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn parse_assignments(text: &str) -> Result<BTreeMap<String, String>, String> {
     let words = tokenize(text)?;
     let mut pairs = BTreeMap::new();
     for pair in words.chunks(4) {

@@ -9,7 +9,7 @@ use crate::tree::service::environment_file::values_of;
 use crate::util::input::limits::VALUE_SIZE;
 
 /// Checks that woodward reads the same values from a file whenever an importer relies on that.
-pub(crate) fn environment_file(data: &[u8]) {
+pub fn environment_file(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     let own = values_of(data);
     let for_foreman = dotenv::read_for_foreman(&text);
@@ -29,7 +29,7 @@ pub(crate) fn environment_file(data: &[u8]) {
 }
 
 /// Checks that a `supervisord.conf` yields either errors or valid TOML.
-pub(crate) fn ini(data: &[u8]) {
+pub fn ini(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     let mut sections = Vec::new();
     let mut errors = Vec::new();
@@ -65,7 +65,7 @@ pub(crate) fn ini(data: &[u8]) {
 
 /// Checks that supervisord's `%(name)s` stays within its limit, and expands neither escaped text
 /// nor a value.
-pub(crate) fn percent_expansion(text: &str) {
+pub fn percent_expansion(text: &str) {
     let expand = |template: &str| {
         expand_percent(template, &mut |name| {
             Some(if name == "text" { text } else { name }.to_owned())
@@ -78,7 +78,7 @@ pub(crate) fn percent_expansion(text: &str) {
 }
 
 /// Checks the properties of [`percent_expansion`] for Compose's `${NAME}`.
-pub(crate) fn dollar_expansion(text: &str) {
+pub fn dollar_expansion(text: &str) {
     let known =
         BTreeMap::from([("TEXT".to_owned(), text.to_owned()), ("EMPTY".to_owned(), String::new())]);
     let expand = |template: &str| interpolate(template, &known, &mut Vec::new());
@@ -89,7 +89,7 @@ pub(crate) fn dollar_expansion(text: &str) {
 }
 
 /// Checks that supervisord's lists of `KEY=value` survive a round trip.
-pub(crate) fn assignments(text: &str) {
+pub fn assignments(text: &str) {
     let mut pairs = parse_assignments(text).unwrap_or_default();
     // The syntax has no way to escape a quote.
     pairs.retain(|_, value| !value.contains('"'));

@@ -11,7 +11,7 @@ use crate::util::sort::CollectMap;
 
 /// A section, merged from all files in which it appears.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Section {
+pub(crate) struct Section {
     /// The name between the brackets.
     pub name: String,
     /// The position of the section's first header, as `FILE:LINE`.
@@ -26,7 +26,7 @@ pub struct Section {
 
 /// The value of a key and its position.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct IniValue {
+pub(crate) struct IniValue {
     /// The text of the value. Continuation lines are joined with newlines.
     pub value: String,
     /// The position, as `FILE:LINE`.
@@ -37,7 +37,7 @@ pub struct IniValue {
 
 /// Parses a file, adding its contents to `sections` and its syntax errors to `errors`. Fails without
 /// adding anything if there would be too many sections.
-pub fn read(
+pub(crate) fn read(
     name: &str,
     file: usize,
     text: &str,

@@ -4,32 +4,23 @@
 //! |---|---|
 //! | `supervisord.conf` and the files that it includes | [`supervisord`], parsed by `ini` |
 //! | a Procfile and its `.env`, as foreman runs them | [`procfile`] |
-//! | the services of a Compose file | [`compose`] |
-//! | a crontab, in the user or the system format | `crontab` |
 //! | text files in UTF-8 or UTF-16 | [`text`] |
+//!
+//! The other importers are in `woodward-formats`, and share this module's types and helpers.
 //!
 //! Every line is either converted or listed in [`Imported::left`] with the reason. Lines that were
 //! converted but behave slightly differently are listed in [`Imported::notes`]. All errors in a
 //! file are reported together, and any error means that no tree is produced.
 
-#[cfg(feature = "full")]
-#[path = "../../formats/acs/mod.rs"]
-pub mod acs;
-#[cfg(feature = "full")]
-#[path = "../../formats/compose/mod.rs"]
-pub mod compose;
-#[cfg(feature = "full")]
-#[path = "../../formats/crontab/mod.rs"]
-pub(crate) mod crontab;
-pub(crate) mod direct;
-mod dotenv;
+pub mod direct;
+pub mod dotenv;
 mod expansion;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) mod fuzz;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub mod fuzz;
 mod ini;
-mod interpolation;
+pub mod interpolation;
 pub mod procfile;
-pub(crate) mod size;
+pub mod size;
 pub mod supervisord;
 pub mod text;
 
@@ -93,14 +84,14 @@ pub struct Asked {
 
 impl Asked {
     /// Returns the absolute path of the directory that contains the imported file.
-    fn directory(&self) -> PathBuf {
+    pub fn directory(&self) -> PathBuf {
         let absolute = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
         absolute.parent().map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
     }
 
     /// Formats a path for the tree file. A path below the tree's directory is written relative to
     /// `${dir}`, so that both can be moved together.
-    fn path_in_tree(&self, path: &Path) -> String {
+    pub fn path_in_tree(&self, path: &Path) -> String {
         let path = normalize(path);
         match self.tree.as_ref().and_then(|tree| path.strip_prefix(tree).ok()) {
             Some(rest) if rest.as_os_str().is_empty() => variable("dir"),
@@ -111,7 +102,7 @@ impl Asked {
 }
 
 /// Removes `.` and `..` from a path without accessing the file system.
-fn normalize(path: &Path) -> PathBuf {
+pub fn normalize(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
         match part {
@@ -127,8 +118,8 @@ fn normalize(path: &Path) -> PathBuf {
 
 /// Placeholders for the `${` and `}` of a tree variable. They distinguish it from a literal `${` in
 /// the imported text.
-const VARIABLE_OPEN: char = '\u{e000}';
-const VARIABLE_CLOSE: char = '\u{e001}';
+pub const VARIABLE_OPEN: char = '\u{e000}';
+pub const VARIABLE_CLOSE: char = '\u{e001}';
 
 /// Returns a placeholder that becomes `${NAME}` in the tree file.
 fn variable(name: &str) -> String {
@@ -136,7 +127,7 @@ fn variable(name: &str) -> String {
 }
 
 /// Returns the text of a tree file, with the placeholders replaced by variables.
-fn render_tree(root: &Node) -> String {
+pub fn render_tree(root: &Node) -> String {
     // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a
     // variable without a name.
     let text = root.to_toml().replace(&format!("${VARIABLE_OPEN}"), "${env.:-$}${");
@@ -145,12 +136,12 @@ fn render_tree(root: &Node) -> String {
 
 /// Returns the tree file comment for an item that was not imported. It names the source file
 /// without its directory.
-fn skipped_comment(place: &str, what: &str, why: &str) -> String {
+pub fn skipped_comment(place: &str, what: &str, why: &str) -> String {
     format!("left: {what} ({}): {why}", place.rsplit('/').next().unwrap_or(place))
 }
 
 /// Shortens a line of input for use in a message, and replaces its control characters.
-fn abbreviate(text: &str) -> String {
+pub fn abbreviate(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let clean = clean.replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}");
     match clean.char_indices().nth(57) {
@@ -161,11 +152,11 @@ fn abbreviate(text: &str) -> String {
 
 /// The IDs that are already in use among siblings.
 #[derive(Default)]
-struct UniqueIds(std::collections::BTreeSet<String>);
+pub struct UniqueIds(std::collections::BTreeSet<String>);
 
 impl UniqueIds {
     /// Returns an unused ID for `name`, appending `_` as often as needed.
-    fn allocate(&mut self, name: &str) -> String {
+    pub fn allocate(&mut self, name: &str) -> String {
         let mut id = crate::tree::syntax::write::id(name);
         while !self.0.insert(id.clone()) {
             id.push('_');
@@ -175,10 +166,10 @@ impl UniqueIds {
 }
 
 /// Marks a child as one that an operator must start manually.
-fn disable_autostart(node: &mut Node) {
+pub fn disable_autostart(node: &mut Node) {
     node.set("autostart", "false");
 }
 
 /// The note for a child that is not started automatically.
-const NO_AUTOSTART_NOTE: &str =
+pub const NO_AUTOSTART_NOTE: &str =
     "this service does not start automatically; start it with `woodward start`";

@@ -327,7 +327,7 @@ fn differences_from_honcho(file: &Path, text: &str) -> Vec<Remark> {
 }
 
 /// Returns whether `word` is a keyword or a built-in command of shells.
-pub(super) fn is_shell_word(word: &str) -> bool {
+pub fn is_shell_word(word: &str) -> bool {
     SHELL_WORDS.split(' ').any(|known| known == word)
 }
 

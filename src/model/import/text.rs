@@ -11,7 +11,7 @@ pub fn read(path: &Path) -> Result<String, String> {
 }
 
 /// Like [`read`], but also returns the contents as they are stored.
-pub(super) fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> {
+pub fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> {
     let name = path.display();
     let bytes = crate::util::input::read(path).map_err(|error| {
         format!("cannot read {name}: {}", crate::tree::describe_io_error(&error))

@@ -35,12 +35,12 @@ pub use etc_files::{group, groups_of, login, user, user_numbered};
 pub use name_service::{group, groups_of, login, user, user_numbered};
 
 /// Returns the user with this UID if `text` is a number, and otherwise the user with this name.
-pub(crate) fn user_by_name_or_id(text: &str) -> io::Result<Option<User>> {
+pub fn user_by_name_or_id(text: &str) -> io::Result<Option<User>> {
     text.parse().map_or_else(|_| user(text), user_numbered)
 }
 
 /// Returns whether `user` is the name or the UID of the user that this process runs as.
-pub(crate) fn is_own(user: &str) -> bool {
+pub fn is_own(user: &str) -> bool {
     // A tree may have thousands of services, and the name service may be slow.
     static OWN_NAME: LazyLock<String> = LazyLock::new(|| name_or_id(geteuid().as_raw()));
 
@@ -48,7 +48,7 @@ pub(crate) fn is_own(user: &str) -> bool {
 }
 
 /// Returns the name of a user, or the UID as text if the lookup fails.
-pub(crate) fn name_or_id(uid: u32) -> String {
+pub fn name_or_id(uid: u32) -> String {
     user_numbered(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
 }
 
@@ -120,31 +120,31 @@ mod etc_files {
 
     /// Returns the user with this name, if there is one.
     #[cfg(not(feature = "full"))]
-    pub fn user(name: &str) -> io::Result<Option<User>> {
+    pub(crate) fn user(name: &str) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.name == name))
     }
 
     /// Returns the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
-    pub fn user_numbered(uid: u32) -> io::Result<Option<User>> {
+    pub(crate) fn user_numbered(uid: u32) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.uid == uid))
     }
 
     /// Returns the GID of the group with this name, if there is one.
     #[cfg(not(feature = "full"))]
-    pub fn group(name: &str) -> io::Result<Option<u32>> {
+    pub(crate) fn group(name: &str) -> io::Result<Option<u32>> {
         Ok(groups(&read("/etc/group")?).find(|(group, ..)| *group == name).map(|(_, gid, _)| gid))
     }
 
     /// Returns all groups of the named user, including `gid`.
     #[cfg(not(feature = "full"))]
-    pub fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
+    pub(crate) fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
         Ok(all_groups(&read("/etc/group")?, name, gid))
     }
 
     /// Returns the home directory and shell of the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
-    pub fn login(uid: u32) -> io::Result<Option<Login>> {
+    pub(crate) fn login(uid: u32) -> io::Result<Option<Login>> {
         Ok(logins(&read("/etc/passwd")?).find(|(number, _)| *number == uid).map(|(_, login)| login))
     }
 

@@ -23,7 +23,7 @@ pub struct Busy {
 
 impl Busy {
     /// Returns the settings with the default interval and timeout.
-    pub(crate) fn new(probe: Probe, max: Duration) -> Busy {
+    pub fn new(probe: Probe, max: Duration) -> Busy {
         Busy {
             probe,
             max,
@@ -40,7 +40,7 @@ impl Busy {
     }
 
     /// Returns whether the service sends its state with sd_notify instead of being probed.
-    pub(crate) fn is_notified(&self) -> bool {
+    pub fn is_notified(&self) -> bool {
         self.probe == Probe::Notify
     }
 }

@@ -5,46 +5,46 @@ use std::iter::successors;
 /// The ids from a tree's root down to a child, joined by `/`. An instance of a template ends in `#`
 /// and its number.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChildPath<'a>(&'a str);
+pub struct ChildPath<'a>(&'a str);
 
 impl<'a> ChildPath<'a> {
-    pub(crate) fn new(path: &'a str) -> ChildPath<'a> {
+    pub fn new(path: &'a str) -> ChildPath<'a> {
         ChildPath(path)
     }
 
     /// Returns the id of the tree.
-    pub(crate) fn tree(self) -> &'a str {
+    pub fn tree(self) -> &'a str {
         self.0.split_once('/').map_or(self.0, |(tree, _)| tree)
     }
 
     /// Returns the child's own id.
-    pub(crate) fn id(self) -> &'a str {
+    pub fn id(self) -> &'a str {
         self.0.rsplit_once('/').map_or(self.0, |(_, id)| id)
     }
 
     /// Returns the path under which the plan describes the child. For an instance, that is its
     /// template's.
-    pub(crate) fn planned(self) -> &'a str {
+    pub fn planned(self) -> &'a str {
         self.0.split_once('#').map_or(self.0, |(template, _)| template)
     }
 
     /// Returns the path of the supervisor, or `None` for a root.
-    pub(crate) fn parent(self) -> Option<&'a str> {
+    pub fn parent(self) -> Option<&'a str> {
         self.0.rsplit_once('/').map(|(parent, _)| parent)
     }
 
     /// Returns the paths of the supervisors above the child, nearest first.
-    pub(crate) fn ancestors(self) -> impl Iterator<Item = &'a str> + Clone {
+    pub fn ancestors(self) -> impl Iterator<Item = &'a str> + Clone {
         self.with_ancestors().skip(1)
     }
 
     /// Returns the child's own path, followed by its [`ChildPath::ancestors`].
-    pub(crate) fn with_ancestors(self) -> impl Iterator<Item = &'a str> + Clone {
+    pub fn with_ancestors(self) -> impl Iterator<Item = &'a str> + Clone {
         successors(Some(self.0), |&path| ChildPath(path).parent())
     }
 
     /// Returns whether this is the path `above` or one of its descendants.
-    pub(crate) fn is_within(self, above: &str) -> bool {
+    pub fn is_within(self, above: &str) -> bool {
         self.0.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 }

@@ -14,14 +14,14 @@ pub struct NeedsShell {
     /// The byte range of the syntax in the command.
     pub range: Range<usize>,
     /// A description of the syntax, or `None` for a quote that is never closed.
-    pub syntax: Option<String>,
+    pub(crate) syntax: Option<String>,
 }
 
 /// One argument of a command, before its variables are substituted.
 #[derive(Debug, PartialEq)]
 pub struct Argument {
     /// The argument, with quotes and escapes removed.
-    pub text: String,
+    pub(crate) text: String,
     /// The byte range of the argument in the command.
     pub range: Range<usize>,
 }
@@ -35,7 +35,7 @@ pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
 
 /// Splits a text in which only whitespace, quotes and backslashes are special, as Python's
 /// `shlex.split` does. Returns `None` if the text ends within quotes or after a backslash.
-pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
+pub fn split_plain(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
@@ -62,7 +62,7 @@ pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
 }
 
 /// Returns the offset just past the `${...}` that starts at `at`, or `None` if it is never closed.
-pub fn end_of_variable(text: &str, at: usize) -> Option<usize> {
+pub(crate) fn end_of_variable(text: &str, at: usize) -> Option<usize> {
     let mut depth = 0;
     let bytes = text.as_bytes();
     let mut i = at;

@@ -27,51 +27,51 @@ pub const LIMIT: &str = "--limit=";
 /// The wrapper argument for a service that reports its own readiness.
 pub const SPEAKS: &str = "--speaks";
 /// The exit code of podman, docker and the wrapper when they could not start the container.
-pub(crate) const EXIT_NOT_STARTED: u8 = 125;
+pub const EXIT_NOT_STARTED: u8 = 125;
 /// The exit code of `contain --image` if the start would pull the image first.
-pub(crate) const IMAGE_NEEDS_PULL: u8 = 110;
+pub const IMAGE_NEEDS_PULL: u8 = 110;
 /// The exit code of `contain --image` if the start would fail.
-pub(crate) const IMAGE_UNAVAILABLE: u8 = 111;
+pub const IMAGE_UNAVAILABLE: u8 = 111;
 /// The minimum time allowed for removing a container from its runtime, however short `shutdown` is.
 /// An interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
 /// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0
 /// as one process, and podman 4 turns -1 into 0.
-pub(crate) const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
+pub const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 /// The beginning of the status that the wrapper sends while it pulls an image.
-pub(crate) const PULLING: &str = "pulling the image ";
+pub const PULLING: &str = "pulling the image ";
 /// The beginning of the status that the wrapper sends while it waits for the Docker Engine before a
 /// start.
-pub(crate) const WAITING: &str = "the container waits for ";
+pub const WAITING: &str = "the container waits for ";
 /// The time between two such messages.
-pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
+pub const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the
 /// container.
-pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
+pub const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
 /// The `BUSERROR` with which the wrapper attributes the exit of its container to the Docker Engine.
-pub(crate) const ENGINE_LOST: &str = "woodward.EngineLost";
+pub const ENGINE_LOST: &str = "woodward.EngineLost";
 /// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds
 /// or as `infinity`. It is not an argument, because a change of `shutdown` must not restart the
 /// service.
-pub(crate) const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
+pub const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
 /// The variable that is set for the wrapper of a Docker container until the daemon has seen such a
 /// container run.
-pub(crate) const ENGINE_UNSEEN_VARIABLE: &str = "WOODWARD_CONTAINER_ENGINE_UNSEEN";
+pub const ENGINE_UNSEEN_VARIABLE: &str = "WOODWARD_CONTAINER_ENGINE_UNSEEN";
 /// The variable that gives the cleanup of a Docker container the number of a stop signal other than
 /// SIGTERM.
-pub(crate) const STOP_SIGNAL_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_SIGNAL";
+pub const STOP_SIGNAL_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_SIGNAL";
 /// The beginning of the runtime's option for `stop.signal`, which is the first of a container's
 /// `options`.
-pub(crate) const STOP_SIGNAL_OPTION: &str = "--stop-signal=";
+pub const STOP_SIGNAL_OPTION: &str = "--stop-signal=";
 /// The label of a kept podman container that holds the ID of its image. The container itself is
 /// created from a copy that also has its files.
-pub(crate) const IMAGE_LABEL: &str = "woodward.image";
+pub const IMAGE_LABEL: &str = "woodward.image";
 /// The label of a kept container that holds the [`contents_digest`] of its image. It outlasts that
 /// image, which a later build may delete.
-pub(crate) const CONTENTS_LABEL: &str = "woodward.contents";
+pub const CONTENTS_LABEL: &str = "woodward.contents";
 /// The Go template that prints what a container gets from an image. The image's ID covers more,
 /// such as the attestation of the build, and so may change with a build that has changed nothing.
-pub(crate) const IMAGE_CONTENTS: &str = "{{json .RootFS.Layers}} {{json .Config}}";
+pub const IMAGE_CONTENTS: &str = "{{json .RootFS.Layers}} {{json .Config}}";
 /// The beginning of the wrapper's flag for `container.keep`.
 const KEEP_FLAG: &str = "--keep=";
 /// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper
@@ -79,20 +79,20 @@ const KEEP_FLAG: &str = "--keep=";
 const RUNTIME_TASKS: u64 = 512;
 
 /// Returns a digest of what [`IMAGE_CONTENTS`] has printed.
-pub(crate) fn contents_digest(printed: &str) -> String {
+pub fn contents_digest(printed: &str) -> String {
     format!("{:016x}", crate::util::values::fnv1a(printed.trim().bytes()))
 }
 
 /// Returns whether a hook was added by woodward itself, to remove a container or stop a unit. The
 /// unmount of a `mount` child does not count, because it has the timeout and the consequences of a
 /// user's hook.
-pub(crate) fn is_internal_hook(command: &[String]) -> bool {
+pub fn is_internal_hook(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
         && super::mounts::proxy::unmount_target(command).is_none()
 }
 
 /// Returns whether a hook is the one that stops and removes a container.
-pub(crate) fn is_cleanup(command: &[String]) -> bool {
+pub fn is_cleanup(command: &[String]) -> bool {
     matches!(command, [own, verb, ..] if own == OWN && verb == VERB)
 }
 
@@ -158,14 +158,14 @@ pub struct Container {
     /// stored may have neither, and then gets the host's network.
     pub network: Option<String>,
     /// Whether the root file system is read-only.
-    pub read_only: bool,
+    pub(crate) read_only: bool,
     /// Extra arguments for the runtime.
     pub options: Vec<String>,
     /// The container's variables. Each is `NAME=value`, or `NAME` to take the value from the
     /// runtime's environment.
     pub environment: Vec<String>,
     /// Whether the service reports its own readiness.
-    pub speaks: bool,
+    pub(crate) speaks: bool,
 }
 
 /// Returns whether a variable affects the container runtime itself. Such a variable cannot be
@@ -219,7 +219,7 @@ pub fn is_engines(name: &str) -> bool {
 impl Engine {
     /// Returns whether this runtime is given the limits of a controller. The service's cgroup
     /// enforces the others.
-    pub(crate) fn enforces(self, controller: Controller) -> bool {
+    pub fn enforces(self, controller: Controller) -> bool {
         match controller.home() {
             _ if self == Engine::Docker => true,
             Home::V1(_) => true,
@@ -232,12 +232,14 @@ impl Engine {
 
 impl WorkerPlan {
     /// Returns whether the service is a Docker container.
-    pub(crate) fn is_docker_container(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_docker_container(&self) -> bool {
         self.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
     }
 
     /// Returns whether the service is a container with `keep`.
-    pub(crate) fn keeps_container_files(&self) -> bool {
+    #[doc(hidden)]
+    pub fn keeps_container_files(&self) -> bool {
         let cleanup = self.container.as_ref().and(self.after_stop.first());
         cleanup.and_then(|command| command.get(2)).is_some_and(|flag| flag.starts_with(KEEP_FLAG))
     }
@@ -268,7 +270,8 @@ impl WorkerPlan {
 
     /// Returns the limits for the service's own cgroup. With docker, it contains only the client
     /// and needs none.
-    pub(crate) fn cgroup_limits(&self) -> Resources {
+    #[doc(hidden)]
+    pub fn cgroup_limits(&self) -> Resources {
         match &self.container {
             None => self.resources.clone(),
             Some(container) if container.engine == Engine::Docker => Resources::default(),
@@ -286,13 +289,13 @@ impl WorkerPlan {
 
 impl Container {
     /// Returns the name that the container has if it belongs to the service at `path`.
-    pub(crate) fn name_at(&self, path: &str) -> String {
+    pub fn name_at(&self, path: &str) -> String {
         self.name.clone().unwrap_or_else(|| name_of(path))
     }
 
     /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which
     /// has the form `host:port`.
-    pub(crate) fn port_behind(&self, address: &str) -> Option<u16> {
+    pub fn port_behind(&self, address: &str) -> Option<u16> {
         let port: u16 = address.rsplit(':').next()?.parse().ok()?;
         let range = |text: &str| {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -313,7 +316,7 @@ impl Container {
     ///
     /// Probes, the reload command and the stop command run inside the container. The hooks
     /// (`before_start`, `after_ready` and `after_stop`) run on the host.
-    pub fn enclose(&self, plan: &mut WorkerPlan) {
+    pub(crate) fn enclose(&self, plan: &mut WorkerPlan) {
         let words = self.run_arguments(plan);
         for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
             *command =
@@ -371,7 +374,7 @@ impl Container {
 
     /// Returns the command that runs an operator's `command` inside the container, connected to
     /// standard input.
-    pub(crate) fn exec_command(&self, has_terminal: bool, command: Vec<String>) -> Vec<String> {
+    pub fn exec_command(&self, has_terminal: bool, command: Vec<String>) -> Vec<String> {
         self.wrapper_command(
             &["--exec", if has_terminal { "--tty" } else { "--interactive" }],
             command,
@@ -503,7 +506,7 @@ pub fn own_words(words: &[String]) -> usize {
 }
 
 /// Returns whether two wrapper commands are equal apart from their resource limits.
-pub fn differ_in_limits(one: &[String], other: &[String]) -> bool {
+pub(crate) fn differ_in_limits(one: &[String], other: &[String]) -> bool {
     let bare = |command: &[String]| -> Vec<String> {
         let begin = command.iter().position(|word| word == "--").map_or(0, |at| at + 1);
         let end = begin + own_words(&command[begin..]);
@@ -544,7 +547,7 @@ pub fn inside(command: &[String]) -> &[String] {
 
 /// Returns the command that only looks for the image of the wrapper command `start`, or also pulls
 /// it.
-pub(crate) fn image_command(start: &[String], pulls: bool) -> Vec<String> {
+pub fn image_command(start: &[String], pulls: bool) -> Vec<String> {
     let mut command = start.to_vec();
     command.insert(2, if pulls { "--image=pull" } else { "--image=find" }.to_owned());
     command

@@ -21,11 +21,11 @@ use crate::util::values::nearest;
 #[error("cannot run {path} alone: {why}")]
 pub struct CutError {
     /// The requested path.
-    pub path: String,
+    pub(crate) path: String,
     /// Why the path cannot be used.
-    pub why: &'static str,
+    pub(crate) why: &'static str,
     /// A suggested path: a similar one, or the supervisor of the requested service.
-    pub instead: Option<String>,
+    pub(crate) instead: Option<String>,
 }
 
 /// Returns the subtree at a supervisor's full path as a plan of its own. The root's path returns

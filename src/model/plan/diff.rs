@@ -226,7 +226,7 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
 }
 
 /// Returns the changed keys of the supervisor at `path` that the engine does not know.
-pub(crate) fn non_engine_keys(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
+pub fn non_engine_keys(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
     let description = |plan: &Plan| {
         plan.supervisors
             .iter()

@@ -30,7 +30,7 @@ pub struct Failover {
     pub gate: bool,
     /// Whether the services run in their own PID namespace, so that detached processes also die
     /// with the keeper.
-    pub isolate: bool,
+    pub(crate) isolate: bool,
     /// Whether to refuse to run if one more failure could make the tree run on two nodes. See
     /// [`Failover::splits`].
     pub strict: bool,

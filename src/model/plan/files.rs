@@ -8,14 +8,13 @@ use super::{Check, Output, Probe, WorkerPlan};
 /// The variable that gives a native unit the digest of its files, so that `units apply` sees a
 /// change.
 #[cfg(feature = "full")]
-pub(crate) const DIGEST_VARIABLE: &str = "WOODWARD_FILES";
+pub const DIGEST_VARIABLE: &str = "WOODWARD_FILES";
 /// The characters that may end a path within an argument.
-pub(crate) const SEPARATORS: [char; 12] =
-    [' ', '\n', '"', '\'', ':', ';', ',', '=', ')', '&', '|', '<'];
+pub const SEPARATORS: [char; 12] = [' ', '\n', '"', '\'', ':', ';', ',', '=', ')', '&', '|', '<'];
 /// The directory beside a tree file in which `apply -H` keeps the files that it has replaced.
-pub(crate) const KEPT_DIRECTORY: &str = ".woodward-kept";
+pub const KEPT_DIRECTORY: &str = ".woodward-kept";
 /// The start of the names under which `apply -H` assembles a copy.
-pub(crate) const STAGING_PREFIX: &str = ".woodward-new-";
+pub const STAGING_PREFIX: &str = ".woodward-new-";
 
 /// The extensions of files that services usually write.
 const DATA_EXTENSIONS: &[&str] = &["aof", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
@@ -39,7 +38,7 @@ pub struct NamedPath {
 
 /// Adds the digest of a service's files to its environment, if it has one.
 #[cfg(feature = "full")]
-pub(crate) fn add_digest_variable(worker: &mut WorkerPlan) {
+pub fn add_digest_variable(worker: &mut WorkerPlan) {
     let digests: Vec<u64> = worker.files.iter().filter_map(|named| named.digest).collect();
     if !digests.is_empty() {
         let digest = crate::util::values::fnv1a(digests.into_iter().flat_map(u64::to_le_bytes));
@@ -60,12 +59,12 @@ pub(crate) fn has_data_name(path: &Path) -> bool {
 
 /// Returns whether a file is named `*.db`. Only its contents show whether it is a database, or text
 /// such as the records of EPICS or a DNS zone.
-pub(crate) fn has_db_name(path: &Path) -> bool {
+pub fn has_db_name(path: &Path) -> bool {
     has_extension(path, &["db"])
 }
 
 /// Returns whether a path belongs to version control, or is a package or a cache.
-pub(crate) fn is_litter(path: &Path) -> bool {
+pub fn is_litter(path: &Path) -> bool {
     is_disposable(path)
         || LITTER.iter().any(|name| path.ends_with(name))
         || has_extension(path, &["deb", "rpm"])
@@ -82,7 +81,7 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 }
 
 /// Returns the paths that the tree file shows a service to write.
-pub(crate) fn written_paths(worker: &WorkerPlan) -> Vec<&Path> {
+pub fn written_paths(worker: &WorkerPlan) -> Vec<&Path> {
     let directories = worker.directories.iter().chain(worker.sandbox.strict.iter().flatten());
     let mut paths: Vec<&Path> = directories.map(PathBuf::as_path).collect();
 
@@ -134,7 +133,7 @@ pub(crate) fn archived_from(path: &Path) -> Option<PathBuf> {
 }
 
 /// Removes `.` and `x/..` from a path without accessing the file system.
-pub(crate) fn normalize(path: &Path) -> PathBuf {
+pub fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {

@@ -44,7 +44,7 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
 
 /// Returns the names of the arguments that a template uses.
 #[cfg(feature = "full")]
-pub(crate) fn argument_names(template: &WorkerPlan) -> BTreeSet<String> {
+pub fn argument_names(template: &WorkerPlan) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     let mut missing = BTreeSet::new();
     for_each_string(&mut template.clone(), &mut |text| {
@@ -89,7 +89,7 @@ fn substitute_arguments(
 }
 
 /// Calls `fill` on every string in a plan that may contain an argument.
-pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
+pub fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
     let base = plan.tree_directory.clone();
     let path = |path: &mut PathBuf, fill: &mut dyn FnMut(&mut String)| {
         let was_open = begins_with_argument(path);

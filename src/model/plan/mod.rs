@@ -5,30 +5,30 @@ pub mod accounts;
 pub mod background;
 mod busy;
 mod child_path;
-pub(crate) mod command_line;
+pub mod command_line;
 pub mod container;
-pub(crate) mod credentials;
+pub mod credentials;
 pub mod cut;
 pub mod diff;
-pub(crate) mod external;
+pub mod external;
 pub mod failing;
 pub mod failover;
-pub(crate) mod files;
+pub mod files;
 pub(crate) mod instance;
-pub(crate) mod mounts;
+pub mod mounts;
 pub mod outline;
 pub mod patience;
-pub(crate) mod probe_options;
+pub mod probe_options;
 pub mod programs;
 pub mod resources;
 pub mod sandbox;
-pub(crate) mod schedule;
-pub(crate) mod scheduling;
+pub mod schedule;
+pub mod scheduling;
 #[cfg(feature = "full")]
-pub(crate) mod site;
+pub mod site;
 pub mod sockets;
-pub(crate) mod step_environment;
-pub(crate) mod supervisord;
+pub mod step_environment;
+pub mod supervisord;
 pub mod together;
 
 use std::path::PathBuf;
@@ -37,11 +37,11 @@ use std::time::Duration;
 use woodward_engine::spec;
 
 pub use busy::Busy;
-pub(crate) use child_path::ChildPath;
+pub use child_path::ChildPath;
 pub use failover::Failover;
 #[cfg(feature = "full")]
-pub(crate) use instance::argument_names;
-pub(crate) use instance::for_each_string;
+pub use instance::argument_names;
+pub use instance::for_each_string;
 pub use instance::instantiate;
 pub use resources::Resources;
 pub use sandbox::Sandbox;
@@ -94,7 +94,7 @@ impl Plan {
     /// Returns whether `[failover]` has `failsafe`. Programs can build a [`Plan`] and a
     /// [`Failover`] only by listing all fields, so neither can gain one for it.
     #[cfg(feature = "full")]
-    pub(crate) fn is_failsafe(&self) -> bool {
+    pub fn is_failsafe(&self) -> bool {
         self.failover.is_some() && self.workers.iter().any(|worker| worker.failsafe)
     }
 
@@ -323,7 +323,7 @@ pub struct WorkerPlan {
 }
 
 /// Returns whether `command` is `woodward guard lock`, also behind `env` or in a shell.
-pub(crate) fn is_guard_lock(command: &[String]) -> bool {
+pub fn is_guard_lock(command: &[String]) -> bool {
     command.windows(2).any(|pair| pair == ["guard", "lock"])
         || command.iter().any(|script| script.contains(" guard lock "))
 }
@@ -332,7 +332,8 @@ impl WorkerPlan {
     /// Returns whether an orderly stop also signals the processes that the main process leaves,
     /// such as the application behind `npm start`. A container or a unit is stopped by its own
     /// manager. The programs of a supervisord.conf keep the behaviour of supervisord.
-    pub(crate) fn signals_leftovers(&self) -> bool {
+    #[doc(hidden)]
+    pub fn signals_leftovers(&self) -> bool {
         self.stop.kill == KillMode::Mixed
             && self.container.is_none()
             && self.unit.is_none()
@@ -340,21 +341,24 @@ impl WorkerPlan {
     }
 
     /// Returns the working directory, unless it is the default.
-    pub(crate) fn written_directory(&self) -> Option<&PathBuf> {
+    #[doc(hidden)]
+    pub fn written_directory(&self) -> Option<&PathBuf> {
         self.working_directory.as_ref().filter(|_| !self.has_default_directory)
     }
 
     /// Returns the mode of the `directories` that are created on a disk. It is `None` for a
     /// container, whose directories belong to woodward's user and must stay open to the image's.
     /// The owner keeps all rights, because a umask such as 0117 is meant for files.
-    pub(crate) fn directory_mode(&self) -> Option<u32> {
+    #[doc(hidden)]
+    pub fn directory_mode(&self) -> Option<u32> {
         let mode = self.identity.umask.map_or(0o750, |umask| 0o700 | (0o055 & !umask));
         self.container.is_none().then_some(mode)
     }
 
     /// Returns whether a run lasts until the process group of the main process has finished. The
     /// processes of a container or a unit are not in that group.
-    pub(crate) fn awaits_process_group(&self) -> bool {
+    #[doc(hidden)]
+    pub fn awaits_process_group(&self) -> bool {
         self.oneshot
             && self.kill_mode() != KillMode::Process
             && self.container.is_none()
@@ -362,12 +366,14 @@ impl WorkerPlan {
     }
 
     /// Returns the keys that are typed to stop the service.
-    pub(crate) fn stop_input(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn stop_input(&self) -> Option<&str> {
         self.console.as_ref()?.stop_input.as_deref()
     }
 
     /// Returns what happens if the destination of the output is too slow.
-    pub(crate) fn log_overflow(&self) -> Overflow {
+    #[doc(hidden)]
+    pub fn log_overflow(&self) -> Overflow {
         if self.log_waits {
             Overflow::Wait
         } else if self.log_drops {
@@ -390,14 +396,16 @@ impl WorkerPlan {
     }
 
     /// Returns the destination of standard output and, if it has its own, that of standard error.
-    pub(crate) fn outputs(&self) -> impl Iterator<Item = &Output> {
+    #[doc(hidden)]
+    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
         std::iter::once(&self.output).chain(self.error_output.as_ref().map(|errors| &errors.output))
     }
 
     /// Returns the places where the service keeps data: its `directories`, its working directory,
     /// and the directories of its log files.
     #[cfg(feature = "full")]
-    pub(crate) fn data_directories(&self) -> impl Iterator<Item = &std::path::Path> {
+    #[doc(hidden)]
+    pub fn data_directories(&self) -> impl Iterator<Item = &std::path::Path> {
         let logs = self.outputs().filter_map(|output| match output {
             Output::File { file, .. }
                 if !file.starts_with("/dev") && !file.starts_with("/proc") =>
@@ -412,7 +420,8 @@ impl WorkerPlan {
 
     /// If standard error has its own destination, returns a copy of the plan whose output keys
     /// describe that destination.
-    pub(crate) fn with_error_output(&self) -> Option<WorkerPlan> {
+    #[doc(hidden)]
+    pub fn with_error_output(&self) -> Option<WorkerPlan> {
         let ErrorOutput { output, log_file, raw } = self.error_output.as_deref()?.clone();
         Some(WorkerPlan { output, log_file, raw_output: raw, ..self.clone() })
     }
@@ -532,7 +541,7 @@ pub struct BeforeKill {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Console {
     /// The keys that are typed to stop the service, which are `stop.input` in a tree file.
-    pub stop_input: Option<String>,
+    pub(crate) stop_input: Option<String>,
 }
 
 /// Standard input of a service.
@@ -599,7 +608,7 @@ pub struct LogFile {
 
 /// The key `log_overflow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Overflow {
+pub enum Overflow {
     /// The service waits, unless the destination has accepted nothing for `flush_within`.
     Auto,
     /// The service never waits.
@@ -624,7 +633,7 @@ pub enum Stamp {
 
 impl Stamp {
     /// Returns the value of the `stamp` key in a tree file.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Stamp::None => "none",
             Stamp::Time => "time",
@@ -684,11 +693,12 @@ pub enum Probe {
 
 /// The prefix that marks a probe command as a check closure of the embedding program, as in
 /// `@ping`.
-pub(crate) const CHECK_PREFIX: char = '@';
+pub const CHECK_PREFIX: char = '@';
 
 impl Probe {
     /// Returns the name of the check closure that the probe calls, without its prefix.
-    pub(crate) fn closure(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn closure(&self) -> Option<&str> {
         let Probe::Exec(command) = self else { return None };
         command.first()?.strip_prefix(CHECK_PREFIX)
     }
@@ -726,7 +736,8 @@ pub struct Health {
 #[cfg(feature = "full")]
 impl Health {
     /// Returns the probe, if the check is one.
-    pub(crate) fn probe(&self) -> Option<&Probe> {
+    #[doc(hidden)]
+    pub fn probe(&self) -> Option<&Probe> {
         match &self.check {
             Check::Probe(probe) => Some(probe),
             Check::Fresh { .. } | Check::Watchdog(_) => None,

@@ -18,7 +18,7 @@ pub fn children(supervisor: &Supervisor) -> &[Child] {
 }
 
 /// Returns the specification of every child of a tree, by path.
-pub(crate) fn children_by_path(tree: &Tree) -> HashMap<String, &Child> {
+pub fn children_by_path(tree: &Tree) -> HashMap<String, &Child> {
     let mut found = HashMap::new();
     let mut open = vec![(tree.id.to_string(), &tree.root)];
     while let Some((above, supervisor)) = open.pop() {
@@ -35,7 +35,7 @@ pub(crate) fn children_by_path(tree: &Tree) -> HashMap<String, &Child> {
 
 /// Returns all workers below a supervisor, in the order of the tree.
 #[cfg(feature = "full")]
-pub(crate) fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
+pub fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
     let mut found = Vec::new();
     for child in supervisor.list() {
         match &child.kind {
@@ -64,12 +64,12 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
 
 /// The size up to which [`group_sizes`] is always exact.
 #[cfg(feature = "full")]
-pub(crate) const SMALL_GROUP: usize = 30;
+pub const SMALL_GROUP: usize = 30;
 
 /// Returns the length of each of the [`groups`] without building the large ones, which would take
 /// quadratic time. Above [`SMALL_GROUP`], the size of a group of dependents is a lower bound.
 #[cfg(feature = "full")]
-pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
+pub fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
     let children = children(supervisor);
     let all = children.len();
     match (supervisor.strategy, supervisor.order) {
@@ -102,7 +102,7 @@ pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
 /// Returns whether a child stops with its restart group and is not started again. Its own crash
 /// restarts nothing.
 #[cfg(feature = "full")]
-pub(crate) fn is_temporary(child: &Child) -> bool {
+pub fn is_temporary(child: &Child) -> bool {
     child.restart == Restart::Temporary || child.is_job()
 }
 
@@ -112,7 +112,7 @@ pub fn is_cyclic(children: &[Child]) -> bool {
 }
 
 /// Like [`slowest_stop`], but includes the `after_stop` hooks of these workers.
-pub(crate) fn slowest_stop_with_hooks(
+pub fn slowest_stop_with_hooks(
     supervisor: &Supervisor,
     workers: &[WorkerPlan],
 ) -> Vec<(usize, Option<Duration>)> {
@@ -121,7 +121,7 @@ pub(crate) fn slowest_stop_with_hooks(
 
 /// Returns how long the children of a supervisor may take to stop if each default timeout counts as
 /// it does toward a deadline. Warnings use this, because few services need the long default.
-pub(crate) fn counted_stop(supervisor: &Supervisor, workers: &[WorkerPlan]) -> Option<Duration> {
+pub fn counted_stop(supervisor: &Supervisor, workers: &[WorkerPlan]) -> Option<Duration> {
     total(&slowest_chain(supervisor, workers, Child::counted_shutdown))
 }
 
@@ -172,13 +172,13 @@ fn stop_time(
 }
 
 /// Returns whether a service has `after_stop` hooks other than woodward's own.
-pub(crate) fn has_after_stop(plan: &WorkerPlan) -> bool {
+pub fn has_after_stop(plan: &WorkerPlan) -> bool {
     plan.after_stop.iter().any(|command| !super::container::is_internal_hook(command))
 }
 
 /// Returns the timeout of the `after_stop` hooks of a service with this `shutdown`. Those of a
 /// service that is killed at once get a short time.
-pub(crate) fn after_stop_timeout(shutdown: Duration) -> Duration {
+pub fn after_stop_timeout(shutdown: Duration) -> Duration {
     if shutdown.is_zero() { SHORT_SHUTDOWN } else { shutdown }
 }
 

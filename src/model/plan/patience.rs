@@ -16,7 +16,7 @@ pub struct Patience {
     /// The number of restarts that the limit allows within `period`.
     pub intensity: u32,
     /// The time window of the limit.
-    pub period: Duration,
+    pub(crate) period: Duration,
 }
 
 impl Patience {

@@ -17,18 +17,18 @@ pub struct ProbeOptions {
     /// The interval from the start of a failed health check to the start of the next one.
     pub retry_every: Option<Duration>,
     /// Whether an unhealthy service is only reported, and not restarted.
-    pub(crate) reports_only: bool,
-    pub(crate) memory: Option<MemoryMark>,
+    pub reports_only: bool,
+    pub memory: Option<MemoryMark>,
     /// The CORBA operation that the readiness probe calls.
-    pub(crate) ready_operation: Option<String>,
+    pub ready_operation: Option<String>,
     /// The CORBA operation that the health check calls.
-    pub(crate) health_operation: Option<String>,
+    pub health_operation: Option<String>,
 }
 
 /// A probe together with the settings that the released [`Probe`] cannot hold. Probes are run,
 /// described and rendered in this form.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct ConfiguredProbe<'a> {
+pub struct ConfiguredProbe<'a> {
     pub kind: &'a Probe,
     pub http: &'a HttpOptions,
     /// The operation that a `corbaloc` probe calls, or `None` if it only locates the object.
@@ -37,7 +37,7 @@ pub(crate) struct ConfiguredProbe<'a> {
 
 /// The memory use above which a service is unhealthy. It is checked independently of the probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryMark {
+pub struct MemoryMark {
     pub bytes: u64,
     /// The interval between readings.
     pub every: Duration,
@@ -60,12 +60,12 @@ pub struct HttpOptions {
 
 impl ProbeOptions {
     /// Adds its settings to the readiness probe.
-    pub(crate) fn for_ready<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
+    pub fn for_ready<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
         ConfiguredProbe { kind, http: &self.ready, operation: self.ready_operation.as_deref() }
     }
 
     /// Adds its settings to the probe of the health check.
-    pub(crate) fn for_health<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
+    pub fn for_health<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
         ConfiguredProbe { kind, http: &self.health, operation: self.health_operation.as_deref() }
     }
 
@@ -83,7 +83,7 @@ impl ProbeOptions {
 
     /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at
     /// their defaults.
-    pub(crate) fn describe_action(&self) -> Option<String> {
+    pub fn describe_action(&self) -> Option<String> {
         let mark = self.memory.map(|mark| crate::util::values::quantities::show_size(mark.bytes));
         match (mark, self.reports_only) {
             (None, false) => None,
@@ -94,7 +94,7 @@ impl ProbeOptions {
     }
 
     /// Returns whether the health checks that run with both options are the same.
-    pub(crate) fn has_same_health(&self, other: &ProbeOptions) -> bool {
+    pub fn has_same_health(&self, other: &ProbeOptions) -> bool {
         self.health == other.health
             && self.health_operation == other.health_operation
             && self.retry_every == other.retry_every
@@ -103,12 +103,14 @@ impl ProbeOptions {
 
 impl WorkerPlan {
     /// Returns the readiness probe with its settings.
-    pub(crate) fn ready_probe(&self) -> Option<ConfiguredProbe<'_>> {
+    #[doc(hidden)]
+    pub fn ready_probe(&self) -> Option<ConfiguredProbe<'_>> {
         self.ready.as_ref().map(|kind| self.probing().for_ready(kind))
     }
 
     /// Returns the options of the probes, or the defaults if the service has none.
-    pub(crate) fn probing(&self) -> &ProbeOptions {
+    #[doc(hidden)]
+    pub fn probing(&self) -> &ProbeOptions {
         const PLAIN: HttpOptions =
             HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
         static DEFAULTS: ProbeOptions = ProbeOptions {
@@ -126,7 +128,7 @@ impl WorkerPlan {
 
 impl HttpOptions {
     /// Returns the value of a request header.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
             .find(|(key, _)| key.eq_ignore_ascii_case(name))
@@ -134,7 +136,7 @@ impl HttpOptions {
     }
 
     /// Checks every header with [`check_header`].
-    pub(crate) fn check_headers(&self) -> Result<(), String> {
+    pub fn check_headers(&self) -> Result<(), String> {
         self.headers.iter().try_for_each(|(name, value)| check_header(name, value))
     }
 }
@@ -142,7 +144,7 @@ impl HttpOptions {
 impl ConfiguredProbe<'_> {
     /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The
     /// values of secret headers are left out.
-    pub(crate) fn describe_options(&self) -> String {
+    pub fn describe_options(&self) -> String {
         let headers = self.http.headers.iter().map(|(name, value)| {
             if is_secret_header(name) {
                 format!("header {name}")
@@ -161,7 +163,7 @@ impl ConfiguredProbe<'_> {
 
 /// Checks that a probe can send a header as it is. The error quotes neither the value nor an
 /// invalid name, because either may contain a secret.
-pub(crate) fn check_header(name: &str, value: &str) -> Result<(), String> {
+pub fn check_header(name: &str, value: &str) -> Result<(), String> {
     let is = |other: &str| name.eq_ignore_ascii_case(other);
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     if name.is_empty() || !name.chars().all(is_in_name) {

@@ -34,7 +34,7 @@ pub enum Missing {
 impl Executor {
     /// Looks up the user of an identity. Returns `None` if the identity has no user or the user
     /// does not exist on this host.
-    pub fn of(identity: &Identity) -> Option<Executor> {
+    pub(crate) fn of(identity: &Identity) -> Option<Executor> {
         let user = accounts::user_by_name_or_id(identity.user.as_deref()?).ok().flatten()?;
         let groups = accounts::groups_of(&user.name, user.gid).unwrap_or_else(|_| vec![user.gid]);
         Some(Executor { uid: user.uid, groups })
@@ -77,10 +77,10 @@ pub fn search(
 }
 
 /// One of the `stat` functions of [`hang`], which differ in how long they wait.
-pub(crate) type Stat = fn(&Path) -> io::Result<FileStat>;
+pub type Stat = fn(&Path) -> io::Result<FileStat>;
 
 /// Like [`search`]. The outer error is a path whose file system has not answered.
-pub(crate) fn search_with(
+pub fn search_with(
     name: &str,
     path: &str,
     base: &Path,

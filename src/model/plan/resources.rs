@@ -49,7 +49,7 @@ pub struct Limit {
     /// The cgroup v2 files that can set the limit. The first one that exists is used.
     pub v2: &'static [&'static str],
     /// The cgroup v1 files that can set the limit. The first one that exists is used.
-    pub v1: &'static [&'static str],
+    pub(crate) v1: &'static [&'static str],
     /// Advice that is appended to the warning on a host that lacks these files.
     pub(crate) missing_file_advice: &'static str,
 }
@@ -266,7 +266,7 @@ impl Resources {
 
 /// Returns the `setrlimit(2)` limits, as (resource, soft, hard), that replace the cgroup limits
 /// which this host cannot enforce.
-pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
+pub(crate) fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     let resources = &plan.resources;
     let free = |resource| !plan.identity.limits.iter().any(|(given, ..)| *given == resource);
     let mut limits = Vec::new();

@@ -11,13 +11,13 @@ const IO_CLASSES: [(&str, u8); 3] = [("realtime", 1), ("best-effort", 2), ("idle
 /// How Linux schedules a process. What is not set is inherited from woodward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduling {
-    pub(crate) cpu: Option<CpuScheduling>,
-    pub(crate) io: Option<IoScheduling>,
+    pub cpu: Option<CpuScheduling>,
+    pub io: Option<IoScheduling>,
 }
 
 /// The arguments of `sched_setscheduler(2)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CpuScheduling {
+pub struct CpuScheduling {
     pub policy: u8,
     /// From 1 to 99 for a real-time policy, and 0 for the others.
     pub priority: u8,
@@ -26,7 +26,7 @@ pub(crate) struct CpuScheduling {
 
 /// The arguments of `ioprio_set(2)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct IoScheduling {
+pub struct IoScheduling {
     pub class: u8,
     /// From 0 to 7. The class `idle` has no priorities.
     pub priority: Option<u8>,
@@ -43,32 +43,28 @@ fn name_of(table: &[(&'static str, u8)], number: u8) -> &'static str {
 impl CpuScheduling {
     /// Returns `None` for an unknown policy. Only a real-time policy uses `priority`, whose default
     /// is the lowest one.
-    pub(crate) fn new(
-        policy: &str,
-        priority: Option<u8>,
-        reset_on_fork: bool,
-    ) -> Option<CpuScheduling> {
+    pub fn new(policy: &str, priority: Option<u8>, reset_on_fork: bool) -> Option<CpuScheduling> {
         let priority = if matches!(policy, "fifo" | "rr") { priority.unwrap_or(1) } else { 0 };
         Some(CpuScheduling { policy: number_of(&CPU_POLICIES, policy)?, priority, reset_on_fork })
     }
 
-    pub(crate) fn policy_name(self) -> &'static str {
+    pub fn policy_name(self) -> &'static str {
         name_of(&CPU_POLICIES, self.policy)
     }
 
-    pub(crate) fn is_real_time(self) -> bool {
+    pub fn is_real_time(self) -> bool {
         self.priority > 0
     }
 }
 
 impl IoScheduling {
     /// Returns `None` for an unknown class. The default priority is 4, as in Linux.
-    pub(crate) fn new(class: &str, priority: Option<u8>) -> Option<IoScheduling> {
+    pub fn new(class: &str, priority: Option<u8>) -> Option<IoScheduling> {
         let priority = (class != "idle").then_some(priority.unwrap_or(4));
         Some(IoScheduling { class: number_of(&IO_CLASSES, class)?, priority })
     }
 
-    pub(crate) fn class_name(self) -> &'static str {
+    pub fn class_name(self) -> &'static str {
         name_of(&IO_CLASSES, self.class)
     }
 }
@@ -76,7 +72,8 @@ impl IoScheduling {
 impl super::Identity {
     /// Describes the scheduling keys, as in `CPUs 2-3, fifo priority 50, I/O idle`. Returns `None`
     /// if none is set.
-    pub(crate) fn describe_scheduling(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn describe_scheduling(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.cpu_affinity.is_empty() {
             parts.push(format!(

@@ -13,7 +13,7 @@ use crate::util::values::nearest;
 /// Returns an error for each provider that does not exist and for each cycle.
 ///
 /// Unless `is_whole_site`, a provider in a tree that is not among `plans` is assumed to exist.
-pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<Diagnostic> {
+pub fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<Diagnostic> {
     if !plans
         .iter()
         .flat_map(|plan| &plan.workers)

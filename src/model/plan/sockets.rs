@@ -8,7 +8,7 @@ use super::Plan;
 
 /// The maximum number of sockets per service. A start request carries at most 16 file descriptors,
 /// and some are needed for other purposes.
-pub const MAX_SOCKETS: usize = crate::util::input::limits::SOCKETS.max;
+pub(crate) const MAX_SOCKETS: usize = crate::util::input::limits::SOCKETS.max;
 
 /// The file descriptor of a service's first socket. See sd_listen_fds(3).
 pub const FIRST: i32 = 3;

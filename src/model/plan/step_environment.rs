@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::WorkerPlan;
 
 /// The names and values of variables.
-pub(crate) type Pairs = Vec<(String, String)>;
+pub type Pairs = Vec<(String, String)>;
 
 /// The sources of a service's variables. A later source overrides an earlier one.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,24 +28,24 @@ pub(crate) struct Source {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct File {
+pub struct File {
     pub path: PathBuf,
     pub is_optional: bool,
     /// Whether the file did not exist when the tree was read.
     pub was_missing: bool,
     /// Whether an apply has read the contents that a one-shot wrote, which are not a change of the
     /// tree.
-    pub is_written: bool,
+    pub(crate) is_written: bool,
 }
 
 impl StepEnvironment {
-    pub(crate) fn files(&self) -> impl Iterator<Item = &File> {
+    pub fn files(&self) -> impl Iterator<Item = &File> {
         self.sources.iter().filter_map(|source| source.file.as_ref())
     }
 
     /// Returns `planned` with the changes that follow from new contents of files. `read` returns
     /// the contents of a file, or `None` to keep the earlier ones.
-    pub(crate) fn updated(
+    pub fn updated(
         &self,
         planned: &[(String, String)],
         read: &dyn Fn(&File) -> Result<Option<Pairs>, String>,
@@ -86,7 +86,8 @@ impl WorkerPlan {
     }
 
     /// Returns whether this is a one-shot that starts with its siblings.
-    pub(crate) fn is_step(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_step(&self) -> bool {
         self.oneshot && self.schedule.is_none()
     }
 }
@@ -109,7 +110,7 @@ pub(crate) fn keep_if_needed(workers: &mut [WorkerPlan]) {
 }
 
 /// Marks the files for which `is_written` returns true.
-pub(crate) fn mark_written(workers: &mut [WorkerPlan], is_written: &dyn Fn(&Path) -> bool) {
+pub fn mark_written(workers: &mut [WorkerPlan], is_written: &dyn Fn(&Path) -> bool) {
     let mut known: BTreeMap<PathBuf, bool> = BTreeMap::new();
     let mut is_written =
         |file: &File| *known.entry(file.path.clone()).or_insert_with(|| is_written(&file.path));

@@ -49,21 +49,21 @@ pub(crate) const EVENT_TYPES: &str = "EVENT PROCESS_STATE PROCESS_STATE_STARTING
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {
-    pub(crate) name: String,
-    pub(crate) group: String,
-    pub(crate) startsecs: u64,
-    pub(crate) exitcodes: Vec<u8>,
-    pub(crate) stdout: Copies,
-    pub(crate) stderr: Copies,
-    pub(crate) strips_ansi: bool,
+    pub name: String,
+    pub group: String,
+    pub startsecs: u64,
+    pub exitcodes: Vec<u8>,
+    pub stdout: Copies,
+    pub stderr: Copies,
+    pub strips_ansi: bool,
     /// The pool, if the process is an event listener.
-    pub(crate) listener: Option<Subscription>,
+    pub listener: Option<Subscription>,
 }
 
 /// Where an output stream goes in addition to its log file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Copies {
+pub struct Copies {
     pub to_listeners: bool,
     pub to_syslog: bool,
 }
@@ -71,8 +71,8 @@ pub(crate) struct Copies {
 /// The keys that an `[eventlistener:x]` has in addition to those of a program.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Subscription {
-    pub events: Vec<String>,
+pub struct Subscription {
+    pub(crate) events: Vec<String>,
     pub buffer_size: usize,
     pub result_handler: ResultHandler,
     /// The `identifier` of `[supervisord]`.
@@ -82,7 +82,7 @@ pub(crate) struct Subscription {
 /// What happens to a listener's results. supervisord calls a Python function, so the common ones
 /// are built in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) enum ResultHandler {
+pub enum ResultHandler {
     /// Any result but `OK` rejects the event.
     #[default]
     Acknowledge,
@@ -93,7 +93,7 @@ pub(crate) enum ResultHandler {
 }
 
 impl Subscription {
-    pub(crate) fn includes(&self, event: &str) -> bool {
+    pub fn includes(&self, event: &str) -> bool {
         self.events.iter().any(|name| {
             let rest = event.strip_prefix(name.as_str());
             name == "EVENT" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
@@ -132,24 +132,28 @@ impl Program {
 impl WorkerPlan {
     /// Returns the kill mode of the service's generations. supervisord waits only for the main
     /// process, and leaves the others running.
-    pub(crate) fn kill_mode(&self) -> KillMode {
+    #[doc(hidden)]
+    pub fn kill_mode(&self) -> KillMode {
         if self.supervisord.is_some() { KillMode::Process } else { self.stop.kill }
     }
 
     /// Returns whether the stop signal goes to the process group of the main process
     /// (`stopasgroup`).
-    pub(crate) fn stops_as_group(&self) -> bool {
+    #[doc(hidden)]
+    pub fn stops_as_group(&self) -> bool {
         self.supervisord.is_some() && self.stop.kill == KillMode::Group
     }
 
     /// Returns whether SIGKILL goes to the process group of the main process (`killasgroup`).
-    pub(crate) fn kills_as_group(&self) -> bool {
+    #[doc(hidden)]
+    pub fn kills_as_group(&self) -> bool {
         self.supervisord.is_some() && self.stop.kill != KillMode::Process
     }
 
     /// Returns whether the standard input and output of the service carry the event listener
     /// protocol.
-    pub(crate) fn is_event_listener(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_event_listener(&self) -> bool {
         self.supervisord.as_ref().is_some_and(|program| program.listener.is_some())
     }
 }
@@ -157,7 +161,7 @@ impl WorkerPlan {
 /// The options of a daemon that was started as `supervisord`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DropIn {
+pub struct DropIn {
     pub log_file: Option<PathBuf>,
     pub log_max_size: Option<u64>,
     pub log_backups: u32,
@@ -181,11 +185,11 @@ pub(crate) struct DropIn {
 }
 
 /// Python ignores these signals, so the programs of supervisord start with them ignored.
-pub(crate) const IGNORED_SIGNALS: u64 = 1 << (libc::SIGPIPE - 1) | 1 << (libc::SIGXFSZ - 1);
+pub const IGNORED_SIGNALS: u64 = 1 << (libc::SIGPIPE - 1) | 1 << (libc::SIGXFSZ - 1);
 
 /// The TCP port of `[inet_http_server]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Port {
+pub struct Port {
     /// The name or address to listen on. It is empty for all interfaces.
     pub host: String,
     pub number: u16,
@@ -194,7 +198,7 @@ pub(crate) struct Port {
 
 impl Port {
     /// Parses the key `port`, which is `HOST:PORT`, `*:PORT`, `:PORT` or `PORT`.
-    pub(crate) fn parse(text: &str) -> Result<Port, String> {
+    pub fn parse(text: &str) -> Result<Port, String> {
         let (host, number) = text.rsplit_once(':').unwrap_or(("", text));
         let number = number.trim().parse().ok().filter(|number| *number > 0);
         let number =
@@ -214,7 +218,7 @@ impl Port {
 
 /// The `username` and `password` of a server. The default admits no client.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Login {
+pub struct Login {
     username: String,
     /// The SHA-1 digest of the password in hexadecimal, which is the form that the file may have
     /// too.
@@ -222,13 +226,13 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub(crate) fn new(username: String, password: &str) -> Login {
+    pub fn new(username: String, password: &str) -> Login {
         let digest =
             password.strip_prefix("{SHA}").map_or_else(|| sha1(password), str::to_lowercase);
         Login { username, digest }
     }
 
-    pub(crate) fn admits(&self, username: &str, password: &str) -> bool {
+    pub fn admits(&self, username: &str, password: &str) -> bool {
         // The time that this takes reveals only a part of a digest, and does not depend on the
         // name.
         (sha1(password) == self.digest) & (sha1(username) == sha1(&self.username))
@@ -242,7 +246,7 @@ fn sha1(text: &str) -> String {
 /// Replaces the paths in a message, such as `supervisord/priority-999/queue/q0`, with the names
 /// that supervisord uses, such as `queue:q0`. Only a daemon that was started as `supervisord` has
 /// such paths.
-pub(crate) fn with_program_names(text: &str) -> Cow<'_, str> {
+pub fn with_program_names(text: &str) -> Cow<'_, str> {
     if !text.contains("/priority-") {
         return Cow::Borrowed(text);
     }
@@ -261,7 +265,7 @@ pub(crate) fn with_program_names(text: &str) -> Cow<'_, str> {
 
 /// The importance of a line of the activity log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub(crate) enum Level {
+pub enum Level {
     Debug,
     #[default]
     Info,
@@ -274,21 +278,21 @@ pub(crate) enum Level {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Socket {
-    pub(crate) file: PathBuf,
-    pub(crate) mode: u32,
-    pub(crate) uid: Option<u32>,
-    pub(crate) gid: Option<u32>,
+    pub file: PathBuf,
+    pub mode: u32,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
     /// Whether the file sets a password. The mode alone then admits no client.
-    pub(crate) has_password: bool,
+    pub has_password: bool,
     /// The password. An earlier release has not stored it.
-    pub(crate) login: Option<Login>,
+    pub login: Option<Login>,
     /// The ID of the tree that other users may control. The daemon sets it.
     #[serde(skip)]
-    pub(crate) tree: String,
+    pub tree: String,
 }
 
 impl Socket {
-    pub(crate) fn required_login(&self) -> Option<Login> {
+    pub fn required_login(&self) -> Option<Login> {
         self.has_password.then(|| self.login.clone().unwrap_or_default())
     }
 }
@@ -297,12 +301,12 @@ impl DropIn {
     const FILE: &str = "supervisord.json";
 
     /// Stores the options in the run state, where each daemon of this run finds them.
-    pub(crate) fn save(&self, run: &Path) -> io::Result<()> {
+    pub fn save(&self, run: &Path) -> io::Result<()> {
         atomic_file::replace_unsynced(&run.join(DropIn::FILE), serde_json::to_vec(self)?, 0o600)
     }
 
     /// Returns the stored options. A run that an earlier release has started has none.
-    pub(crate) fn load(run: &Path) -> Option<DropIn> {
+    pub fn load(run: &Path) -> Option<DropIn> {
         serde_json::from_slice(&std::fs::read(run.join(DropIn::FILE)).ok()?).ok()
     }
 }

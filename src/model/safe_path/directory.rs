@@ -53,7 +53,7 @@ impl Handle {
 
 /// An open directory, with what is known about the way to it.
 #[derive(Clone, Debug)]
-pub(crate) struct Directory {
+pub struct Directory {
     pub(super) handle: Arc<Handle>,
     /// The path without symbolic links.
     path: PathBuf,
@@ -63,7 +63,7 @@ pub(crate) struct Directory {
 
 /// How a walk creates missing directories.
 #[derive(Clone, Copy)]
-pub(crate) struct NewDirectories<'a> {
+pub struct NewDirectories<'a> {
     /// The file system that they must be on, if it is known.
     pub device: Option<u64>,
     /// Sets the owner and mode of a new directory. The flag says whether the path ends with it.
@@ -305,26 +305,26 @@ impl Directory {
     }
 
     /// Fails unless the links on the way allow files to be created, renamed and removed here.
-    pub(crate) fn require_changeable(&self) -> io::Result<()> {
+    pub fn require_changeable(&self) -> io::Result<()> {
         self.links.require("write to", |account| account.controls(&self.handle))
     }
 
     /// Returns whether no other account can make the path lead to a different directory.
-    pub(crate) fn is_fixed(&self) -> bool {
+    pub fn is_fixed(&self) -> bool {
         self.is_fixed
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn metadata(&self) -> &Metadata {
+    pub fn metadata(&self) -> &Metadata {
         &self.handle.metadata
     }
 
     /// Returns the names in this directory. They are read by path, which is safe because every use
     /// of a name goes through the descriptor.
-    pub(crate) fn names(&self) -> Vec<OsString> {
+    pub fn names(&self) -> Vec<OsString> {
         let entries =
             self.links.require_reachable().and_then(|()| fs::read_dir(self.path.join(".")));
         entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
@@ -342,22 +342,22 @@ impl Directory {
     }
 
     /// Finds the file that a name in this directory leads to.
-    pub(crate) fn resolve(&self, name: &OsStr) -> io::Result<Entry> {
+    pub fn resolve(&self, name: &OsStr) -> io::Result<Entry> {
         self.clone().walk(name.as_ref(), Last::Follow, None)
     }
 
     /// Like [`Directory::resolve`], but a link is not followed.
-    pub(crate) fn locate(&self, name: &OsStr) -> io::Result<Entry> {
+    pub fn locate(&self, name: &OsStr) -> io::Result<Entry> {
         self.clone().walk(name.as_ref(), Last::Keep, None)
     }
 
     /// Removes a file, or a link and not its target.
-    pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {
+    pub fn remove(&self, name: &OsStr) -> io::Result<()> {
         self.require_changeable()?;
         Ok(unlinkat(self, name, UnlinkatFlags::NoRemoveDir)?)
     }
 
-    pub(crate) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
+    pub fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
         self.require_changeable()?;
         Ok(renameat(self, from, self, to)?)
     }

@@ -17,7 +17,7 @@ use super::refusal;
 
 /// The types of file that a caller can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Accept {
+pub enum Accept {
     Regular,
     /// A regular file, or a FIFO or device that no other account has chosen.
     Streams,
@@ -35,7 +35,7 @@ pub(super) enum Via {
 
 /// The result of a walk: a name in an open directory, and the file that had this name.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub struct Entry {
     pub(super) directory: Directory,
     pub(super) name: OsString,
     pub(super) found: Option<Handle>,
@@ -43,21 +43,21 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    pub(crate) fn directory(&self) -> &Directory {
+    pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    pub(crate) fn name(&self) -> &OsStr {
+    pub fn name(&self) -> &OsStr {
         &self.name
     }
 
     /// Returns the path without symbolic links, for messages.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.directory.path().join(&self.name)
     }
 
     /// Returns whether the path names an open descriptor, as `/dev/stdout` does.
-    pub(crate) fn is_descriptor(&self) -> bool {
+    pub fn is_descriptor(&self) -> bool {
         self.via == Via::Descriptor
     }
 
@@ -68,13 +68,13 @@ impl Entry {
     }
 
     /// Returns the attributes that the file had during the walk.
-    pub(crate) fn metadata(&self) -> io::Result<&Metadata> {
+    pub fn metadata(&self) -> io::Result<&Metadata> {
         self.directory.links.require_reachable()?;
         Ok(&self.handle()?.metadata)
     }
 
     /// Returns whether `file` is the file that the walk has found.
-    pub(crate) fn is(&self, file: &Metadata) -> bool {
+    pub fn is(&self, file: &Metadata) -> bool {
         self.metadata().is_ok_and(|found| (found.dev(), found.ino()) == (file.dev(), file.ino()))
     }
 
@@ -82,30 +82,30 @@ impl Entry {
         self.check(self.handle()?, Right::Read, accept)
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.found.is_some()
     }
 
     /// Returns the attributes of the file if [`Entry::open_to_append`] would accept it, without
     /// opening it.
-    pub(crate) fn check_appendable(&self) -> io::Result<&Metadata> {
+    pub fn check_appendable(&self) -> io::Result<&Metadata> {
         let file = self.handle()?;
         self.check(file, Right::Write, Accept::Streams).map(|()| &file.metadata)
     }
 
     /// Opens the file for reading, without blocking.
-    pub(crate) fn open_to_read(&self, accept: Accept) -> io::Result<File> {
+    pub fn open_to_read(&self, accept: Accept) -> io::Result<File> {
         self.open(OFlag::O_RDONLY, Right::Read, accept)
     }
 
     /// Opens the existing file for appending, without blocking. A FIFO without a reader is an
     /// error.
-    pub(crate) fn open_to_append(&self, accept: Accept) -> io::Result<File> {
+    pub fn open_to_append(&self, accept: Accept) -> io::Result<File> {
         self.open(OFlag::O_WRONLY | OFlag::O_APPEND, Right::Write, accept)
     }
 
     /// Creates the file for appending. Fails if its name exists.
-    pub(crate) fn create(&self, mode: u32) -> io::Result<File> {
+    pub fn create(&self, mode: u32) -> io::Result<File> {
         self.directory.require_changeable()?;
         let flags =
             OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -113,12 +113,12 @@ impl Entry {
     }
 
     /// Opens the file for appending, and creates it if it is missing.
-    pub(crate) fn open_or_create(&self, mode: u32) -> io::Result<File> {
+    pub fn open_or_create(&self, mode: u32) -> io::Result<File> {
         if self.exists() { self.open_to_append(Accept::Streams) } else { self.create(mode) }
     }
 
     /// Removes the name.
-    pub(crate) fn remove(&self) -> io::Result<()> {
+    pub fn remove(&self) -> io::Result<()> {
         self.directory.remove(&self.name)
     }
 
@@ -207,7 +207,7 @@ impl Entry {
 
     /// Returns whether the owner and mode of the existing `file` may be changed. Another account
     /// must not gain access to a private file by giving it this name.
-    pub(crate) fn may_hand_over(&self, file: &Metadata) -> bool {
+    pub fn may_hand_over(&self, file: &Metadata) -> bool {
         let is_private = file.len() > 0
             && self.directory.can_be_replaced(file)
             && !self
@@ -220,7 +220,7 @@ impl Entry {
 
     /// Returns an address for `connect` that leads to the socket that was checked. `path` is the
     /// path that was walked.
-    pub(crate) fn socket_address(&self, path: &Path) -> io::Result<PathBuf> {
+    pub fn socket_address(&self, path: &Path) -> io::Result<PathBuf> {
         let socket = self.handle()?;
         self.check(socket, Right::Write, Accept::Socket)?;
 
@@ -230,7 +230,7 @@ impl Entry {
     }
 
     /// Sets the owner, group and mode of a socket.
-    pub(crate) fn set_socket_access(
+    pub fn set_socket_access(
         &self,
         uid: Option<u32>,
         gid: Option<u32>,

@@ -14,7 +14,7 @@
 //! * A FIFO or device that it may have put in place is refused (`entry.rs`).
 
 mod account;
-mod directory;
+pub mod directory;
 mod entry;
 mod links;
 mod service_user;
@@ -25,8 +25,8 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::path::Path;
 
-pub(crate) use directory::{Directory, NewDirectories};
-pub(crate) use entry::{Accept, Entry};
+pub use directory::{Directory, NewDirectories};
+pub use entry::{Accept, Entry};
 pub(crate) use service_user::{Opening, ServiceUser};
 
 use crate::util::input::{self, Silence, limits};
@@ -43,32 +43,32 @@ fn refusal(reason: String) -> io::Error {
 }
 
 /// Returns whether an error means that this module has refused a path.
-pub(crate) fn is_refusal(error: &io::Error) -> bool {
+pub fn is_refusal(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Refusal>())
 }
 
 /// Finds the file that `path` leads to. The file need not exist, but its directory must.
-pub(crate) fn resolve(path: &Path) -> io::Result<Entry> {
+pub fn resolve(path: &Path) -> io::Result<Entry> {
     Directory::start(path)?.walk(path, Last::Follow, None)
 }
 
 /// Like [`resolve`], but creates the missing directories on the way.
-pub(crate) fn resolve_creating(path: &Path, new: NewDirectories) -> io::Result<Entry> {
+pub fn resolve_creating(path: &Path, new: NewDirectories) -> io::Result<Entry> {
     Directory::start(path)?.walk(path, Last::Follow, Some(new))
 }
 
 /// Like [`resolve`], but a link as the last component is not followed.
-pub(crate) fn locate(path: &Path) -> io::Result<Entry> {
+pub fn locate(path: &Path) -> io::Result<Entry> {
     Directory::start(path)?.walk(path, Last::Keep, None)
 }
 
 /// Opens a directory. With `new`, it is created with its parents if it is missing.
-pub(crate) fn directory(path: &Path, new: Option<NewDirectories>) -> io::Result<Directory> {
+pub fn directory(path: &Path, new: Option<NewDirectories>) -> io::Result<Directory> {
     Directory::start(path)?.walk(path, Last::Enter, new).map(|entry| entry.directory)
 }
 
 /// Returns the attributes of a file of any type.
-pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
+pub fn metadata(path: &Path) -> io::Result<Metadata> {
     resolve_to_read(path)?.metadata().cloned()
 }
 
@@ -85,22 +85,22 @@ fn resolve_to_read(path: &Path) -> io::Result<Entry> {
 }
 
 /// Opens a regular file for reading.
-pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
+pub fn open_regular(path: &Path) -> io::Result<File> {
     resolve_to_read(path)?.open_to_read(Accept::Regular)
 }
 
 /// Opens a file for reading, without blocking. It may be a pipe that the administrator has set up.
-pub(crate) fn open_input(path: &Path) -> io::Result<File> {
+pub fn open_input(path: &Path) -> io::Result<File> {
     resolve_to_read(path)?.open_to_read(Accept::Streams)
 }
 
 /// Reads a file like [`input::read`], with its size limit and its timeout.
-pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     input::read_through(open_input, path, limits::FILE_SIZE, input::READ_TIMEOUT, Silence::Wait)
 }
 
 /// Fails if [`read`] would refuse the path. The file is not opened, and need not exist.
-pub(crate) fn check_input(path: &Path) -> io::Result<()> {
+pub fn check_input(path: &Path) -> io::Result<()> {
     let check = |path: &Path| resolve(path)?.check_readable(Accept::Streams);
     input::hang::within(path, input::READ_TIMEOUT, check).or_else(only_refusal)
 }
@@ -109,7 +109,7 @@ pub(crate) fn check_input(path: &Path) -> io::Result<()> {
 /// container runtime. That program may use everything below a directory, and may create a missing
 /// path. Errors other than a refusal are left for it to report.
 #[cfg(feature = "full")]
-pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Result<()> {
+pub fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Result<()> {
     let check = |path: &Path| {
         let entry = resolve(path)?;
         match entry.metadata() {
@@ -132,7 +132,7 @@ pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Re
 
 /// Fails if woodward runs as root and another account has chosen a directory for the run state,
 /// whose files name commands to run and processes to kill. The directory need not exist.
-pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
+pub fn check_own_directory(path: &Path) -> io::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
@@ -148,7 +148,7 @@ pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
 
 /// Returns whether another account can change what `path` contains, or create it if it is missing.
 #[cfg(feature = "full")]
-pub(crate) fn is_open_to_others(path: &Path) -> bool {
+pub fn is_open_to_others(path: &Path) -> bool {
     let is_open = |path: &Path| match resolve(path) {
         Ok(entry) => {
             let is_writable = |file: &Metadata| {

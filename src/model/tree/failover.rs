@@ -14,7 +14,7 @@ use super::syntax::decode::check_id;
 use super::syntax::decoded::{DecodedTable, TypedValue};
 use super::syntax::value::{Table, TableEntry, Value};
 use crate::plan::WorkerPlan;
-pub use crate::plan::failover::*;
+pub(crate) use crate::plan::failover::*;
 use crate::plan::mounts::is_for_one_host;
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;

@@ -13,7 +13,7 @@ use crate::util::values::encoding;
 
 /// Checks that positions are within the text, and that an expression means the same with every
 /// parenthesis written.
-pub(crate) fn expression(text: &str) {
+pub fn expression(text: &str) {
     match expression::parse(text) {
         Ok(parsed) => {
             let explicit = parenthesized(&parsed, text);
@@ -47,7 +47,7 @@ fn parenthesized(expression: &Expression, text: &str) -> String {
 ///
 /// The rest of the tree is not planned, because that looks up programs, directories and users on
 /// the host.
-pub(crate) fn variables(table: &str) {
+pub fn variables(table: &str) {
     let path = Path::new("/t.toml");
     let text = format!("[vars]\n{table}");
     let mut vars = Variables::default();
@@ -70,7 +70,7 @@ pub(crate) fn variables(table: &str) {
 }
 
 /// Checks that the variables of an environment file are read back unchanged from double quotes.
-pub(crate) fn environment_file(data: &[u8]) {
+pub fn environment_file(data: &[u8]) {
     assert_eq!(&*encoding::to_bytes(&encoding::from_bytes(data)), data);
     let Ok(text) = encoding::decode_with_zero_bytes(data) else { return };
     let pairs = environment_file::parse(&text).pairs;
@@ -86,7 +86,7 @@ pub(crate) fn environment_file(data: &[u8]) {
 }
 
 /// Panics unless text that woodward has written is valid TOML.
-pub(crate) fn assert_is_toml(text: &str) {
+pub fn assert_is_toml(text: &str) {
     if let Err(error) = toml::de::DeTable::parse(text) {
         panic!("{error}\n{text}");
     }

@@ -16,17 +16,17 @@
 
 mod checks;
 mod expansion;
-pub mod failover;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-pub(crate) mod keys;
-pub(crate) mod moved;
-pub(crate) mod named_files;
-pub(crate) mod packaged;
+pub(crate) mod failover;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
+pub mod keys;
+pub mod moved;
+pub mod named_files;
+pub mod packaged;
 pub mod schema;
-pub(crate) mod service;
+pub mod service;
 mod supervisor;
-pub(crate) mod syntax;
+pub mod syntax;
 
 use crate::util::values::{fnv1a, fnv1a_continued, nearest};
 use std::collections::{BTreeMap, HashSet};
@@ -35,31 +35,31 @@ use std::rc::Rc;
 
 use woodward_engine::spec;
 
-pub use crate::plan::{cut, outline, *};
+pub(crate) use crate::plan::{cut, outline, *};
 use crate::util::diagnostic::source::Relocation;
 pub use crate::util::diagnostic::{Diagnostic, Severity};
-pub use crate::util::values::encoding;
-pub(crate) use checks::access::unusable_paths;
+pub(crate) use crate::util::values::encoding;
+pub use checks::access::unusable_paths;
 pub use checks::admission::Admission;
-pub(crate) use checks::admission::{mount_points_in, running_users};
+pub use checks::admission::{mount_points_in, running_users};
 #[cfg(feature = "full")]
-pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
+pub use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
-pub(crate) use service::environment::{
+pub use service::environment::{
     is_basic_variable, is_login_variable, is_private as is_private_variable, is_session_variable,
     named_secrets, secrets_among, secrets_in_variable,
 };
 pub use syntax::files::Files;
 #[cfg(feature = "full")]
-pub(crate) use syntax::foreign::Foreign;
-pub(crate) use syntax::layers::describe_io_error;
+pub use syntax::foreign::Foreign;
+pub use syntax::layers::describe_io_error;
 pub use syntax::written_keys::WrittenKey;
-pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
+pub use syntax::written_keys::{ChildKeys, TreeKeys};
 #[cfg(feature = "full")]
-pub(crate) use syntax::written_keys::{ExportedKey, UnprovedKey};
+pub use syntax::written_keys::{ExportedKey, UnprovedKey};
 
 #[cfg(feature = "full")]
-pub(crate) use service::environment::is_secret_name;
+pub use service::environment::is_secret_name;
 
 use crate::util::secrets::{hide, names_a_secret};
 use crate::util::sort::CollectMap;
@@ -135,12 +135,12 @@ pub struct Reading {
     /// The variables of the root.
     pub variables: Vec<Known>,
     /// The facts that decide whether the files may take effect.
-    pub(crate) admission: Admission,
+    pub admission: Admission,
 }
 
 impl Reading {
     /// Returns the plan with its warnings, or on failure all errors and warnings.
-    pub(crate) fn into_result(self) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
+    pub fn into_result(self) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
         match self.plan {
             Some(plan) => Ok((plan, self.diagnostics)),
             None => Err(self.diagnostics),
@@ -177,17 +177,17 @@ pub fn read(path: &Path, options: &Options) -> Reading {
 }
 
 /// Like [`read`], but leaves [`Reading::said`] empty, which is much faster.
-pub(crate) fn read_without_keys(path: &Path, options: &Options) -> Reading {
+pub fn read_without_keys(path: &Path, options: &Options) -> Reading {
     read_with(Variables::default(), path, options, Record::Nothing).0
 }
 
 /// Like [`read`], but returns the keys unformatted instead of in [`Reading::said`].
-pub(crate) fn read_for_apply(path: &Path, options: &Options) -> (Reading, TreeKeys) {
+pub fn read_for_apply(path: &Path, options: &Options) -> (Reading, TreeKeys) {
     read_with(Variables::default(), path, options, Record::Unformatted)
 }
 
 /// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
-pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
+pub fn read_embedded(path: &Path, options: &Options) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;
     vars.is_embedded = true;
@@ -197,11 +197,7 @@ pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
 /// Reads a tree that may contain tasks, for a command that runs nothing. Without `record_keys`, the
 /// keys are empty.
 #[cfg(feature = "full")]
-pub(crate) fn read_with_tasks(
-    path: &Path,
-    options: &Options,
-    record_keys: bool,
-) -> (Reading, TreeKeys) {
+pub fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> (Reading, TreeKeys) {
     let mut vars = Variables::default();
     vars.has_tasks = true;
     read_with(vars, path, options, if record_keys { Record::Unformatted } else { Record::Nothing })
@@ -364,7 +360,7 @@ fn secrets_to_mask(vars: &Variables, known: &[Known]) -> Vec<String> {
 }
 
 /// The name of the layer in which `woodward set --save` stores limits.
-pub(crate) const OVERRIDE_LAYER: &str = "99-set.toml";
+pub const OVERRIDE_LAYER: &str = "99-set.toml";
 
 /// Names the command that removes a damaged or outdated layer that woodward has written itself.
 fn hint_to_discard_overrides(file: &Path) -> Option<String> {

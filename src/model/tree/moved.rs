@@ -29,12 +29,7 @@ const MAX_NAMED: usize = 5;
 /// Fails if a service of the valid tree file `new` would be different if that file were in the
 /// directory of the file `old`. `remedy` says how to move the tree on purpose. It blocks on the
 /// file system.
-pub(crate) fn check(
-    old: &Path,
-    new: &Path,
-    options: &Options,
-    remedy: &str,
-) -> Result<(), Failure> {
+pub fn check(old: &Path, new: &Path, options: &Options, remedy: &str) -> Result<(), Failure> {
     let [old, new] = [old, new].map(follow_pointer);
     let places = Move { from: directory(&old), to: input::resolved(&directory(&new)) };
     if is_same_file(&places.from, &places.to) {

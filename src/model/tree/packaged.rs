@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use super::Files;
 use crate::plan::WorkerPlan;
 
-pub(crate) const FILE: &str = "woodward-package.json";
+pub const FILE: &str = "woodward-package.json";
 /// Each package has a directory of its own in this one.
-pub(crate) const PACKAGES: &str = "/usr/share";
-pub(crate) const DIGEST_VARIABLE: &str = "WOODWARD_PACKAGED_FILES";
+pub const PACKAGES: &str = "/usr/share";
+pub const DIGEST_VARIABLE: &str = "WOODWARD_PACKAGED_FILES";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Packaged {
+pub struct Packaged {
     /// The digest of each service that uses packaged files, by path.
     pub digests: BTreeMap<String, String>,
     /// The pool of each child that restarts in turn, by path.
@@ -29,7 +29,7 @@ pub(crate) struct Packaged {
 
 impl Packaged {
     /// Reads the file that belongs to `tree`, if a package has installed that.
-    pub(crate) fn read(tree: &Path, files: &Files) -> Option<Packaged> {
+    pub fn read(tree: &Path, files: &Files) -> Option<Packaged> {
         let tree = std::path::absolute(tree).ok()?;
         let directory =
             tree.parent().filter(|directory| directory.parent() == Some(Path::new(PACKAGES)))?;
@@ -37,7 +37,7 @@ impl Packaged {
     }
 
     /// Adds the digests to the environments of the services.
-    pub(crate) fn mark(&self, workers: &mut [WorkerPlan]) {
+    pub fn mark(&self, workers: &mut [WorkerPlan]) {
         for worker in workers {
             if let Some(digest) = self.digests.get(&worker.path) {
                 Arc::make_mut(&mut worker.environment)

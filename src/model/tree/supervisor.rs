@@ -12,12 +12,12 @@ use super::syntax::value::Table;
 
 /// Returns the default `intensity` and `period` (in seconds). With `semantics = "otp"`, they are
 /// those of OTP.
-pub fn limit_defaults(otp: bool) -> (u32, u32) {
+pub(crate) fn limit_defaults(otp: bool) -> (u32, u32) {
     if otp { (1, 5) } else { (5, 600) }
 }
 
 /// Returns the specification of a supervisor, without its children.
-pub fn spec(
+pub(crate) fn spec(
     vars: &mut Variables,
     written: &Table,
     settings: &DecodedTable,
@@ -93,7 +93,7 @@ pub fn spec(
 
 /// Returns the specification of a supervisor as a child of its parent. The caller fills in `kind`
 /// and `after`.
-pub fn child(id: &str, settings: &DecodedTable) -> spec::Child {
+pub(crate) fn child(id: &str, settings: &DecodedTable) -> spec::Child {
     spec::Child {
         id: id.into(),
         restart: restart(settings.keyword("restart"), Restart::Permanent),
@@ -106,7 +106,7 @@ pub fn child(id: &str, settings: &DecodedTable) -> spec::Child {
 }
 
 /// Converts the value of `restart`.
-pub fn restart(word: Option<&str>, default: Restart) -> Restart {
+pub(crate) fn restart(word: Option<&str>, default: Restart) -> Restart {
     match word {
         Some("permanent") => Restart::Permanent,
         Some("transient") => Restart::Transient,
@@ -116,7 +116,7 @@ pub fn restart(word: Option<&str>, default: Restart) -> Restart {
 }
 
 /// Converts the value of `shutdown`.
-pub fn shutdown(typed: Option<&TypedValue>, default: Shutdown) -> Shutdown {
+pub(crate) fn shutdown(typed: Option<&TypedValue>, default: Shutdown) -> Shutdown {
     match typed {
         Some(TypedValue::Duration(time)) => Shutdown::Time(*time),
         Some(TypedValue::Infinity) => Shutdown::Infinity,
@@ -126,7 +126,7 @@ pub fn shutdown(typed: Option<&TypedValue>, default: Shutdown) -> Shutdown {
 }
 
 /// Converts a `backoff` table, using the default for each missing key.
-pub fn backoff(settings: &DecodedTable) -> spec::Backoff {
+pub(crate) fn backoff(settings: &DecodedTable) -> spec::Backoff {
     let max = settings.duration("max").unwrap_or(Duration::from_secs(30));
     spec::Backoff {
         immediate: settings.integer("immediate").unwrap_or(1),
@@ -145,7 +145,7 @@ pub fn backoff(settings: &DecodedTable) -> spec::Backoff {
 }
 
 /// Converts a duration to seconds. The decoder has already checked that it has no fraction.
-pub fn seconds(duration: Duration) -> u32 {
+pub(crate) fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 

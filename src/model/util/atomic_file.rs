@@ -12,23 +12,18 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 /// The mode of an ordinary file, before the umask is applied.
-pub(crate) const ORDINARY: u32 = 0o666;
+pub const ORDINARY: u32 = 0o666;
 /// The mode of a file that may contain secrets.
-pub(crate) const PRIVATE: u32 = 0o600;
+pub const PRIVATE: u32 = 0o600;
 
 /// Replaces `file` durably. The temporary file has the same name with the extension `new`.
-pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+pub fn replace(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
     replace_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
 /// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file,
 /// open for writing.
-pub(crate) fn replace_via(
-    temporary: &Path,
-    file: &Path,
-    contents: &[u8],
-    mode: u32,
-) -> io::Result<File> {
+pub fn replace_via(temporary: &Path, file: &Path, contents: &[u8], mode: u32) -> io::Result<File> {
     let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
     new.sync_all()?;
     staged.commit()?;
@@ -36,16 +31,12 @@ pub(crate) fn replace_via(
 }
 
 /// Like [`replace`], but a power failure may lose the contents.
-pub(crate) fn replace_unsynced(
-    file: &Path,
-    contents: impl AsRef<[u8]>,
-    mode: u32,
-) -> io::Result<()> {
+pub fn replace_unsynced(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
     replace_unsynced_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
 /// Like [`replace_via`], but a power failure may lose the contents.
-pub(crate) fn replace_unsynced_via(
+pub fn replace_unsynced_via(
     temporary: &Path,
     file: &Path,
     contents: &[u8],
@@ -58,14 +49,14 @@ pub(crate) fn replace_unsynced_via(
 
 /// Fails if [`replace`] could not write `contents` to `file` now. It leaves nothing behind, and
 /// creates no missing directory.
-pub(crate) fn probe(file: &Path, contents: &[u8]) -> io::Result<()> {
+pub fn probe(file: &Path, contents: &[u8]) -> io::Result<()> {
     let directory = file.ancestors().skip(1).find(|above| above.exists()).unwrap_or(Path::new("."));
     let name = format!(".{}.probe", file.file_name().unwrap_or_default().to_string_lossy());
     Staged::write(&directory.join(name), file, contents, &Access::Masked(PRIVATE)).map(drop)
 }
 
 /// Removes `file` durably. It is not an error if the file does not exist.
-pub(crate) fn remove(file: &Path) -> io::Result<()> {
+pub fn remove(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| sync_parent(file)),
@@ -73,7 +64,7 @@ pub(crate) fn remove(file: &Path) -> io::Result<()> {
 }
 
 /// Like [`remove`], but a power failure may bring the file back.
-pub(crate) fn remove_unsynced(file: &Path) -> io::Result<()> {
+pub fn remove_unsynced(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -81,7 +72,7 @@ pub(crate) fn remove_unsynced(file: &Path) -> io::Result<()> {
 }
 
 /// Creates a directory and its missing parents durably.
-pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
+pub fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(mode).create(directory)?;
@@ -90,7 +81,7 @@ pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
 
 /// Creates a directory and its missing parents with mode 0755, whatever the umask, and without
 /// syncing. Existing directories keep their modes.
-pub(crate) fn create_public_directory(directory: &Path) -> io::Result<()> {
+pub fn create_public_directory(directory: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
 
@@ -110,12 +101,12 @@ pub(crate) fn create_public_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// Opens a directory that was just created, to set its mode. Fails if a link has taken its place.
-pub(crate) fn open_new_directory(path: &Path) -> io::Result<File> {
+pub fn open_new_directory(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 
 /// Returns an unused name for a damaged file: `NAME.damaged`, with a number if that is taken.
-pub(crate) fn name_for_damaged(file: &Path) -> PathBuf {
+pub fn name_for_damaged(file: &Path) -> PathBuf {
     let mut names = (1..).map(|number| {
         let mut name = file.as_os_str().to_owned();
         name.push(if number == 1 { ".damaged".to_owned() } else { format!(".damaged.{number}") });
@@ -126,13 +117,13 @@ pub(crate) fn name_for_damaged(file: &Path) -> PathBuf {
 }
 
 /// Renames a damaged file, and returns its new path.
-pub(crate) fn set_aside(file: &Path) -> io::Result<PathBuf> {
+pub fn set_aside(file: &Path) -> io::Result<PathBuf> {
     let aside = name_for_damaged(file);
     fs::rename(file, &aside).map(|()| aside)
 }
 
 /// Makes the creation, renaming or removal of `path` durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
         // Some network file systems cannot sync a directory, because their server makes each change
@@ -146,7 +137,7 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Returns the temporary name `.NAME.new`, which programs that read a whole directory skip.
 #[cfg(feature = "full")]
-pub(crate) fn hidden_temporary(file: &Path) -> PathBuf {
+pub fn hidden_temporary(file: &Path) -> PathBuf {
     file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()))
 }
 
@@ -155,7 +146,7 @@ pub(crate) fn hidden_temporary(file: &Path) -> PathBuf {
     not(feature = "full"),
     allow(dead_code, reason = "the small build writes only its own files")
 )]
-pub(crate) enum Access {
+pub enum Access {
     /// This mode, reduced by the umask.
     Masked(u32),
     /// This mode, whatever the umask.
@@ -167,7 +158,7 @@ pub(crate) enum Access {
 impl Access {
     /// Returns the access of `file`, or `self` if the file does not exist.
     #[cfg(feature = "full")]
-    pub(crate) fn unless_existing(self, file: &Path) -> Access {
+    pub fn unless_existing(self, file: &Path) -> Access {
         fs::metadata(file).map_or(self, Access::Like)
     }
 
@@ -192,7 +183,7 @@ impl Access {
 }
 
 /// A complete temporary file that is not in place yet. Dropping it removes the temporary file.
-pub(crate) struct Staged {
+pub struct Staged {
     temporary: PathBuf,
     file: PathBuf,
     is_renamed: bool,
@@ -200,7 +191,7 @@ pub(crate) struct Staged {
 
 impl Staged {
     /// Writes and syncs `temporary`, which is to replace `file`.
-    pub(crate) fn write(
+    pub fn write(
         temporary: &Path,
         file: &Path,
         contents: &[u8],
@@ -212,7 +203,7 @@ impl Staged {
     }
 
     /// Writes `temporary` without syncing it, and also returns it open for writing.
-    pub(crate) fn create(
+    pub fn create(
         temporary: &Path,
         file: &Path,
         contents: &[u8],
@@ -235,14 +226,14 @@ impl Staged {
     }
 
     /// Puts the file in place and syncs its directory.
-    pub(crate) fn commit(self) -> io::Result<()> {
+    pub fn commit(self) -> io::Result<()> {
         let file = self.file.clone();
         self.rename()?;
         sync_parent(&file)
     }
 
     /// Puts the file in place without syncing its directory.
-    pub(crate) fn rename(mut self) -> io::Result<()> {
+    pub fn rename(mut self) -> io::Result<()> {
         fs::rename(&self.temporary, &self.file)?;
         self.is_renamed = true;
         Ok(())

@@ -10,7 +10,7 @@ use super::fstab::{self, MountPoint};
 use super::mounts::{self, Mount};
 
 /// Returns the path of a block device without symbolic links, or `None` for anything else.
-pub(crate) fn resolve(source: &Path) -> Option<PathBuf> {
+pub fn resolve(source: &Path) -> Option<PathBuf> {
     if !source.starts_with("/dev") {
         return None;
     }
@@ -44,7 +44,7 @@ pub(crate) fn named_by(line: &MountPoint) -> Vec<PathBuf> {
 
 /// Returns the devices that are [named by](named_by) a line, and the one that is mounted on its
 /// mount point.
-pub(crate) fn of_line(line: &MountPoint, mounts: &[Mount]) -> Vec<PathBuf> {
+pub fn of_line(line: &MountPoint, mounts: &[Mount]) -> Vec<PathBuf> {
     if is_bind(line) || line.is_image() {
         return named_by(line);
     }
@@ -55,7 +55,7 @@ pub(crate) fn of_line(line: &MountPoint, mounts: &[Mount]) -> Vec<PathBuf> {
 
 /// Returns the device on the mount point of a line, unless the line names it. A device can have
 /// several names, so only the UUIDs show whether it has another file system.
-pub(crate) fn unnamed_on(line: &MountPoint, mounts: &[Mount]) -> Option<PathBuf> {
+pub fn unnamed_on(line: &MountPoint, mounts: &[Mount]) -> Option<PathBuf> {
     let device = resolve(&mounts::at(mounts, &line.path)?.source)?;
     (!is_bind(line) && !named_by(line).contains(&device)).then_some(device)
 }
@@ -71,11 +71,7 @@ fn loop_devices(image: &Path) -> Vec<PathBuf> {
 
 /// Returns whether another line of fstab has mounted the same Btrfs file system, as with its
 /// subvolumes. The device is then meant to stay in use. `devices` are those of `line`.
-pub(crate) fn serves_another_line(
-    line: &MountPoint,
-    devices: &[PathBuf],
-    mounts: &[Mount],
-) -> bool {
+pub fn serves_another_line(line: &MountPoint, devices: &[PathBuf], mounts: &[Mount]) -> bool {
     let is_same = |device: &PathBuf, other: &PathBuf| {
         device == other || superblock(device).is_some_and(|id| superblock(other) == Some(id))
     };
@@ -102,14 +98,14 @@ fn sysfs_directory(device: &Path) -> Option<PathBuf> {
 /// Identifies what a device stands for at present. Linux gives a name such as `/dev/dm-6` or
 /// `/dev/loop0` to another volume as soon as it is free.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Medium {
+pub struct Medium {
     /// The inode of the device's directory in sysfs, which is new for each new device.
     inode: u64,
     /// The sequence number that Linux 5.15 and later give to each attachment of a disk.
     sequence: Option<String>,
 }
 
-pub(crate) fn medium(device: &Path) -> Option<Medium> {
+pub fn medium(device: &Path) -> Option<Medium> {
     let directory = sysfs_directory(device)?;
     // A partition has the number of its disk.
     let sequence =
@@ -123,7 +119,7 @@ pub(crate) fn medium(device: &Path) -> Option<Medium> {
 /// ext4, XFS, Btrfs and others have a directory in `/sys/fs` for exactly that long, and sysfs does
 /// not reuse its inode. The IDs in the mount table would not do, because the next mount gets the
 /// same ID.
-pub(crate) fn superblock(device: &Path) -> Option<u64> {
+pub fn superblock(device: &Path) -> Option<u64> {
     let directory = sysfs_directory(device)?;
     let name = directory.file_name()?;
     let entries =
@@ -149,7 +145,7 @@ blkid -p -u filesystem -s UUID -o value $copy
 
 /// Returns a command that prints the UUID of a device, an image or a tag. It needs an empty file as
 /// descriptor 3, which it overwrites.
-pub(crate) fn uuid_command(source: &Path, search_path: &str) -> Option<Vec<String>> {
+pub fn uuid_command(source: &Path, search_path: &str) -> Option<Vec<String>> {
     Some(
         ["/bin/sh", "-c", UUID_SCRIPT, "sh", search_path, source.to_str()?]
             .map(str::to_owned)
@@ -158,14 +154,14 @@ pub(crate) fn uuid_command(source: &Path, search_path: &str) -> Option<Vec<Strin
 }
 
 /// Returns the UUID in the output of a [`uuid_command`] that has succeeded.
-pub(crate) fn uuid_in(output: &str) -> Option<String> {
+pub fn uuid_in(output: &str) -> Option<String> {
     // A shell can print a warning, such as one about the locale, before it runs the script.
     output.lines().last().filter(|line| !line.is_empty() && !line.contains(' ')).map(str::to_owned)
 }
 
 /// Returns whether a file system, in any mount namespace or in none, has claimed a device. See
 /// `O_EXCL` in open(2).
-pub(crate) fn is_in_use(device: &Path) -> io::Result<bool> {
+pub fn is_in_use(device: &Path) -> io::Result<bool> {
     let opened =
         File::options().read(true).custom_flags(libc::O_EXCL | libc::O_NONBLOCK).open(device);
     let Err(error) = opened else { return Ok(false) };

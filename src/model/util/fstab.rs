@@ -17,25 +17,25 @@ const SYS_ADMIN: u64 = 1 << 21;
 
 /// A line of fstab.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct MountPoint {
-    pub(crate) path: PathBuf,
+pub struct MountPoint {
+    pub path: PathBuf,
     /// Whether the line has the option `noauto`, so that a program or an operator is expected to
     /// mount it.
-    pub(crate) is_noauto: bool,
+    pub is_noauto: bool,
     /// The device, tag, image, directory or remote file system.
-    pub(crate) source: PathBuf,
+    pub source: PathBuf,
     file_system: String,
     options: String,
     line: usize,
 }
 
 impl MountPoint {
-    pub(crate) fn has_option(&self, name: &str) -> bool {
+    pub fn has_option(&self, name: &str) -> bool {
         self.options.split(',').any(|option| option == name)
     }
 
     /// Returns the two parts of a source such as `LABEL=data`.
-    pub(crate) fn tag(&self) -> Option<(&str, &str)> {
+    pub fn tag(&self) -> Option<(&str, &str)> {
         let (tag, value) = self.source.to_str()?.split_once('=')?;
         ["LABEL", "UUID", "PARTLABEL", "PARTUUID", "ID"]
             .contains(&tag)
@@ -44,13 +44,13 @@ impl MountPoint {
 
     /// Returns the value of `UUID=`, if that is the source.
     #[cfg(feature = "full")]
-    pub(crate) fn uuid(&self) -> Option<&str> {
+    pub fn uuid(&self) -> Option<&str> {
         if let ("UUID", uuid) = self.tag()? { Some(uuid) } else { None }
     }
 
     /// Returns the device, the image, or the tag without its quotes. Other sources have no UUID.
     #[cfg(feature = "full")]
-    pub(crate) fn disk(&self) -> Option<PathBuf> {
+    pub fn disk(&self) -> Option<PathBuf> {
         match self.tag() {
             Some((tag, value)) => Some(format!("{tag}={value}").into()),
             None => {
@@ -60,7 +60,7 @@ impl MountPoint {
     }
 
     /// Returns whether the source is a file, which gets a loop device.
-    pub(crate) fn is_image(&self) -> bool {
+    pub fn is_image(&self) -> bool {
         let is_file = self.source.is_absolute() && !self.source.starts_with("/dev");
         is_file
             && !self.has_option("bind")
@@ -87,7 +87,7 @@ impl MountPoint {
     }
 
     /// Returns where the mount point is named, such as `line 3 of /etc/fstab`.
-    pub(crate) fn place(&self) -> String {
+    pub fn place(&self) -> String {
         format!("line {} of {FSTAB}", self.line)
     }
 }
@@ -100,7 +100,7 @@ impl fmt::Display for MountPoint {
 }
 
 /// Returns the mount points in this host's fstab.
-pub(crate) fn mount_points() -> Vec<MountPoint> {
+pub fn mount_points() -> Vec<MountPoint> {
     parse(&fs::read(FSTAB).unwrap_or_default())
 }
 
@@ -111,7 +111,7 @@ pub(super) fn lines() -> Vec<MountPoint> {
 }
 
 /// Returns the [resolved](MountPoint::resolved) line for a mount point.
-pub(crate) fn line_of(point: &Path) -> Option<MountPoint> {
+pub fn line_of(point: &Path) -> Option<MountPoint> {
     let lines = mount_points();
     // Resolving the other lines could wait for a file server.
     if let Some(line) = lines.iter().find(|line| line.path == point) {
@@ -122,7 +122,7 @@ pub(crate) fn line_of(point: &Path) -> Option<MountPoint> {
     lines.into_iter().map(MountPoint::resolved).find(|line| line.path == point)
 }
 
-pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
+pub fn parse(table: &[u8]) -> Vec<MountPoint> {
     let mut lines = parse_lines(table);
     lines.retain(|line| line.path.parent().is_some());
     lines
@@ -155,14 +155,14 @@ fn parse_lines(table: &[u8]) -> Vec<MountPoint> {
 
 /// The bare mount points of this host at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct BareMounts {
+pub struct BareMounts {
     points: Vec<MountPoint>,
     /// The mount points that do have a file system.
     mounted: Vec<PathBuf>,
 }
 
 impl BareMounts {
-    pub(crate) fn read() -> BareMounts {
+    pub fn read() -> BareMounts {
         let points = mount_points();
         if points.is_empty() {
             return BareMounts::default();
@@ -201,7 +201,7 @@ impl BareMounts {
     }
 
     /// Returns the nearest mount point at or above a path, if that one is bare.
-    pub(crate) fn above(&self, path: &Path) -> Option<&MountPoint> {
+    pub fn above(&self, path: &Path) -> Option<&MountPoint> {
         if self.points.is_empty() {
             return None;
         }
@@ -240,7 +240,7 @@ fn is_stale_in_a_container(mounts: &[Mount]) -> bool {
 
 /// Returns a path without its symbolic links. Neither the path nor the targets of its links need to
 /// exist. Only the part on a file system that does not respond is taken as it is written.
-pub(crate) fn resolve(path: &Path) -> PathBuf {
+pub fn resolve(path: &Path) -> PathBuf {
     follow_links(path, &mut 0)
 }
 

@@ -4,4 +4,4 @@
 //! each one. This function is seeded too, but it is not designed to withstand an attacker. Keys
 //! that come from the network belong in a standard map.
 
-pub(crate) type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+pub type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

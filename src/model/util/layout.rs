@@ -19,7 +19,7 @@ fn single_spaced(text: &str) -> String {
 }
 
 /// Wraps `text` into lines of at most `width` columns. A word that is wider is broken.
-pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let text = single_spaced(text);
     if text.is_empty() {
         return Vec::new();
@@ -29,7 +29,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 
 /// Returns `head`, and then `text` wrapped between the columns `indent` and `width`. No word is
 /// broken, and each line has its newline.
-pub(crate) fn definition(head: &str, text: &str, indent: usize, width: usize) -> String {
+pub fn definition(head: &str, text: &str, indent: usize, width: usize) -> String {
     let text = single_spaced(text);
     if text.is_empty() {
         return format!("{}\n", head.trim_end());
@@ -43,13 +43,13 @@ pub(crate) fn definition(head: &str, text: &str, indent: usize, width: usize) ->
 }
 
 /// Appends spaces to `text` until it is `width` columns wide.
-pub(crate) fn pad(text: &str, width: usize) -> String {
+pub fn pad(text: &str, width: usize) -> String {
     text.to_owned() + &" ".repeat(width.saturating_sub(display_width(text)))
 }
 
 /// The width and alignment of a column of a [`table`].
 #[derive(Clone, Copy)]
-pub(crate) enum Column {
+pub enum Column {
     /// As wide as its widest cell, and aligned to the left.
     Left,
     /// As wide as its widest cell, and aligned to the right.
@@ -60,7 +60,7 @@ pub(crate) enum Column {
 
 /// Returns a line for each row, with its newline and without trailing spaces. Two spaces separate
 /// the columns, and a column without any text is left out unless it is fixed.
-pub(crate) fn table<const N: usize>(
+pub fn table<const N: usize>(
     indent: usize,
     columns: [Column; N],
     rows: &[[String; N]],

@@ -1,24 +1,24 @@
 //! Small utilities that every layer may use. They know nothing about trees or processes.
 
-pub(crate) mod atomic_file;
+pub mod atomic_file;
 #[cfg(feature = "full")]
-pub(crate) mod block_devices;
-pub(crate) mod diagnostic;
-pub(crate) mod fstab;
-pub(crate) mod hash;
-pub(crate) mod input;
-pub(crate) mod layout;
-pub(crate) mod mounts;
-pub(crate) mod process_status;
-#[cfg(test)]
-pub(crate) mod property_tests;
-pub(crate) mod quota;
+pub mod block_devices;
+pub mod diagnostic;
+pub mod fstab;
+pub mod hash;
+pub mod input;
+pub mod layout;
+pub mod mounts;
+pub mod process_status;
+#[cfg(any(test, feature = "testing"))]
+pub mod property_tests;
+pub mod quota;
 pub mod report;
-pub(crate) mod secrets;
-pub(crate) mod sort;
-pub(crate) mod sync;
-pub(crate) mod systemd_values;
-pub(crate) mod task;
-pub(crate) mod terminal;
-pub(crate) mod values;
+pub mod secrets;
+pub mod sort;
+pub mod sync;
+pub mod systemd_values;
+pub mod task;
+pub mod terminal;
+pub mod values;
 pub mod version;

@@ -9,51 +9,51 @@ use std::{fs, io};
 
 /// One line of the mount table.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Mount {
+pub struct Mount {
     id: u64,
     /// The ID of the mount that contains the mount point.
     parent: u64,
     /// The device or the remote file system.
-    pub(crate) source: PathBuf,
+    pub source: PathBuf,
     /// The directory of the file system that appears at the mount point.
-    pub(crate) root: PathBuf,
+    pub root: PathBuf,
     /// The mount point.
-    pub(crate) point: PathBuf,
+    pub point: PathBuf,
     /// The options of this mount, such as `rw,nosuid`.
-    pub(crate) options: String,
+    pub options: String,
     /// The type of the file system, such as `cgroup2`.
-    pub(crate) file_system: String,
+    pub file_system: String,
     /// The options of the file system. For cgroup v1, they name the controllers.
-    pub(crate) super_options: String,
+    pub super_options: String,
 }
 
 impl Mount {
     #[cfg(feature = "full")]
-    pub(crate) fn is_writable(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         self.options.split(',').chain(self.super_options.split(',')).all(|option| option != "ro")
     }
 
     /// Returns whether this host may write to the file system, through this mount or through
     /// another one.
     #[cfg(feature = "full")]
-    pub(crate) fn has_writable_superblock(&self) -> bool {
+    pub fn has_writable_superblock(&self) -> bool {
         self.super_options.split(',').all(|option| option != "ro")
     }
 
     /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not
     /// below the mount's root.
-    pub(crate) fn locate(&self, path: &str) -> Option<PathBuf> {
+    pub fn locate(&self, path: &str) -> Option<PathBuf> {
         Some(self.point.join(Path::new(path).strip_prefix(&self.root).ok()?))
     }
 }
 
 /// Returns the mounts of this process's mount namespace, in the kernel's order.
-pub(crate) fn read() -> io::Result<Vec<Mount>> {
+pub fn read() -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read("/proc/self/mountinfo")?))
 }
 
 /// Parses a mount table. It is read as bytes, because paths need not be UTF-8.
-pub(crate) fn parse(table: &[u8]) -> Vec<Mount> {
+pub fn parse(table: &[u8]) -> Vec<Mount> {
     table.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
 }
 
@@ -124,20 +124,20 @@ pub(super) fn visible(mounts: &[Mount]) -> Vec<&Mount> {
 }
 
 /// Returns the topmost file system on a mount point. The placeholder of an automount is not one.
-pub(crate) fn at<'a>(mounts: &'a [Mount], point: &Path) -> Option<&'a Mount> {
+pub fn at<'a>(mounts: &'a [Mount], point: &Path) -> Option<&'a Mount> {
     mounts.iter().rfind(|mount| mount.point == point && mount.file_system != "autofs")
 }
 
 /// Returns whether a type is that of a network or cluster file system. FUSE on a disk has the type
 /// `fuseblk`.
-pub(crate) fn is_for_several_hosts(file_system: &str) -> bool {
+pub fn is_for_several_hosts(file_system: &str) -> bool {
     const TYPES: &str = "nfs nfs4 cifs smb3 smbfs ceph glusterfs lustre beegfs gpfs afs 9p virtiofs vboxsf davfs sshfs \
                          fuse gfs2 ocfs2";
     TYPES.split(' ').any(|known| file_system.split('.').next() == Some(known))
 }
 
 /// Returns the innermost mount point that contains an absolute path, or `/` if there is none.
-pub(crate) fn mount_point<'a>(mounts: &'a [Mount], path: &Path) -> &'a Path {
+pub fn mount_point<'a>(mounts: &'a [Mount], path: &Path) -> &'a Path {
     let above =
         mounts.iter().map(|mount| mount.point.as_path()).filter(|point| path.starts_with(point));
     above.max_by_key(|point| point.components().count()).unwrap_or(Path::new("/"))

@@ -4,6 +4,6 @@ use proptest::test_runner::{Config, RngSeed};
 
 /// Returns a configuration that tries the same cases in every run. `PROPTEST_RNG_SEED` chooses
 /// other cases.
-pub(crate) fn seeded() -> Config {
+pub fn seeded() -> Config {
     Config { rng_seed: RngSeed::Fixed(1), ..Config::default() }
 }

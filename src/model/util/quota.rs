@@ -9,27 +9,27 @@ use nix::sys::resource::{Resource, getrlimit};
 use crate::util::sync::Locked;
 
 /// Returns the number of descriptors that this process may have open.
-pub(crate) fn descriptor_limit() -> u64 {
+pub fn descriptor_limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft)
 }
 
 /// The number of open connections for each key. It is meant for a `static`, because all listeners
 /// of a process share its descriptors.
-pub(crate) struct Quota<K>(Mutex<BTreeMap<K, u64>>);
+pub struct Quota<K>(Mutex<BTreeMap<K, u64>>);
 
 /// Counts as one connection of its key until it is dropped.
-pub(crate) struct Ticket<K: Ord + 'static> {
+pub struct Ticket<K: Ord + 'static> {
     quota: &'static Quota<K>,
     key: K,
 }
 
 impl<K: Ord + Copy> Quota<K> {
-    pub(crate) const fn new() -> Quota<K> {
+    pub const fn new() -> Quota<K> {
         Quota(Mutex::new(BTreeMap::new()))
     }
 
     /// Returns a ticket, unless `key` already has `limit` of them.
-    pub(crate) fn take(&'static self, key: K, limit: u64) -> Option<Ticket<K>> {
+    pub fn take(&'static self, key: K, limit: u64) -> Option<Ticket<K>> {
         let mut counts = self.0.locked();
         let count = counts.get(&key).copied().unwrap_or(0);
 

@@ -1,6 +1,6 @@
 //! Exit codes of commands, and failures with hints for the user.
 
-pub(crate) mod background;
+pub mod background;
 mod wire;
 
 use std::borrow::Cow;
@@ -17,7 +17,7 @@ use super::terminal;
 pub use wire::ApiError;
 
 /// The parameters of the colour codes that woodward's own output uses.
-pub(crate) const OWN_COLOURS: [&str; 7] = ["0", "2", "32", "2;32", "33", "1;31", "36"];
+pub const OWN_COLOURS: [&str; 7] = ["0", "2", "32", "2;32", "33", "1;31", "36"];
 
 /// Whether the command was given `--json`.
 static JSON: AtomicBool = AtomicBool::new(false);
@@ -29,11 +29,10 @@ static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 static PROGRESS: Mutex<String> = Mutex::new(String::new());
 
 /// Formats the messages on standard error, in a daemon whose console does not use plain text.
-pub(crate) static MESSAGE_FORMAT: std::sync::OnceLock<fn(&str) -> String> =
-    std::sync::OnceLock::new();
+pub static MESSAGE_FORMAT: std::sync::OnceLock<fn(&str) -> String> = std::sync::OnceLock::new();
 
 /// Selects JSON or text for the failures that this process reports.
-pub(crate) fn use_json(json: bool) {
+pub fn use_json(json: bool) {
     JSON.store(json, Ordering::Relaxed);
 }
 
@@ -60,7 +59,8 @@ pub enum Code {
 
 impl Code {
     /// Returns the code of a failure that was sent or stored as `number`.
-    pub(crate) fn of_failure(number: u8) -> Code {
+    #[doc(hidden)]
+    pub fn of_failure(number: u8) -> Code {
         let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
         known.into_iter().find(|code| code.number() == number).unwrap_or(Code::Failed)
     }
@@ -124,7 +124,7 @@ impl Failure {
 
     /// Returns the text for standard error. With `--json` that is one line, with the fields of an
     /// error of the API.
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         if JSON.load(Ordering::Relaxed) {
             serde_json::json!({"error": self.message, "hint": self.hint, "code": self.code.number()})
                 .to_string()
@@ -155,7 +155,7 @@ pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
 }
 
 /// Returns `text` without control sequences, except for woodward's own colours on a terminal.
-pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
+pub fn for_stdout(text: &str) -> Cow<'_, str> {
     let is_coloured = text.contains('\x1b') && std::io::stdout().is_terminal();
     without_controls(text, if is_coloured { &OWN_COLOURS } else { &[] })
 }
@@ -177,7 +177,7 @@ pub fn print(text: &str) {
 }
 
 /// Like [`print()`], but keeps control sequences.
-pub(crate) fn print_unfiltered(text: &str) {
+pub fn print_unfiltered(text: &str) {
     if !text.is_empty() {
         show_progress("");
     }
@@ -197,7 +197,7 @@ pub(crate) fn print_unfiltered(text: &str) {
 
 /// Shows a line on standard error, which must be a terminal, until other text takes its place. An
 /// empty `text` only erases it.
-pub(crate) fn show_progress(text: &str) {
+pub fn show_progress(text: &str) {
     let mut shown = PROGRESS.locked();
     if *shown != text {
         let erase = if shown.is_empty() { "" } else { "\r\x1b[K" };
@@ -217,13 +217,13 @@ fn is_hangup(error: &std::io::Error) -> bool {
 }
 
 /// Returns whether [`print()`] has found that the reader of standard output has gone away.
-pub(crate) fn is_output_closed() -> bool {
+pub fn is_output_closed() -> bool {
     OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Exits successfully if the reader of standard output has gone away. This is only for a command
 /// that has nothing left to do but print, such as `logs -f`.
-pub(crate) fn exit_if_output_closed() {
+pub fn exit_if_output_closed() {
     if is_output_closed() {
         std::process::exit(Code::Done.number().into());
     }
@@ -232,12 +232,12 @@ pub(crate) fn exit_if_output_closed() {
 /// Writes a line to standard error, without control sequences, and ignores write errors, where
 /// `eprintln!` would panic. The exit code stays meaningful and a daemon still shuts down in order
 /// after a broken pipe, a closed terminal or a full disk.
-pub(crate) fn print_stderr(text: impl fmt::Display) {
+pub fn print_stderr(text: impl fmt::Display) {
     print_stderr_raw(format_args!("{text}\n"));
 }
 
 /// Like [`print_stderr`], but without the trailing newline.
-pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
+pub fn print_stderr_raw(text: impl fmt::Display) {
     let mut text = text.to_string();
     if let Some(format) = MESSAGE_FORMAT.get() {
         text = format(&text);
@@ -247,7 +247,7 @@ pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
 
 /// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw
 /// terminal needs.
-pub(crate) fn print_stderr_unfiltered(text: &str) {
+pub fn print_stderr_unfiltered(text: &str) {
     if !background::queue(text) {
         show_progress("");
         let _ = std::io::stderr().write_all(text.as_bytes());

@@ -17,7 +17,7 @@
 //! Text from a tree file is masked with the secrets of its plan. Text that a service has printed
 //! can contain any secret, so it also passes through the [`collection`].
 
-pub(crate) mod collection;
+pub mod collection;
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -28,7 +28,7 @@ use serde_json::Value;
 use crate::util::sort::StableSort;
 
 /// The text that is shown in place of a secret.
-pub(crate) const HIDDEN: &str = "(not shown)";
+pub const HIDDEN: &str = "(not shown)";
 
 /// A shorter secret would match unrelated text.
 const MIN_LENGTH: usize = 4;
@@ -41,7 +41,7 @@ const QUOTES: [char; 3] = ['"', '\'', ARGUMENT_QUOTE];
 const AFTER_NAME: [char; 5] = [' ', '"', '\'', '\\', ARGUMENT_QUOTE];
 
 /// Returns `text` with the `known` secrets and all secrets of a recognised form masked.
-pub(crate) fn hide(known: &[String], text: &str) -> String {
+pub fn hide(known: &[String], text: &str) -> String {
     replace(text, [occurrences(known, text), find(text)].concat(), |_| HIDDEN.to_owned())
 }
 
@@ -52,19 +52,19 @@ pub(crate) fn hide_known(known: &[String], text: &str) -> String {
 }
 
 /// Masks a command, in which one argument can mark the next one as a secret.
-pub(crate) fn hide_arguments(known: &[String], arguments: &[String]) -> Vec<String> {
+pub fn hide_arguments(known: &[String], arguments: &[String]) -> Vec<String> {
     let hidden = hide(known, &quote_arguments(arguments));
     hidden.split(ARGUMENT_QUOTE).skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 /// Masks the value of a variable or key: all of it if the name is that of a secret.
-pub(crate) fn hide_value(name: &str, value: &str) -> String {
+pub fn hide_value(name: &str, value: &str) -> String {
     if names_a_secret(name) { HIDDEN.to_owned() } else { hide(&[], value) }
 }
 
 /// Masks the value of a key in a tree file. `credentials` has only names and paths, whatever the
 /// names are.
-pub(crate) fn hide_key(key: &str, value: &str) -> String {
+pub fn hide_key(key: &str, value: &str) -> String {
     match key.strip_prefix("ready.headers.").or_else(|| key.strip_prefix("health.headers.")) {
         Some(name) if is_secret_header(name) => HIDDEN.to_owned(),
         _ if key == "credentials" => value.to_owned(),
@@ -74,7 +74,7 @@ pub(crate) fn hide_key(key: &str, value: &str) -> String {
 
 /// Returns whether the value of a request header is a secret. A server can expect its key in a
 /// header of any name, so only a few common headers are public.
-pub(crate) fn is_secret_header(name: &str) -> bool {
+pub fn is_secret_header(name: &str) -> bool {
     const PUBLIC: &[&str] = &[
         "accept",
         "accept-encoding",
@@ -111,7 +111,7 @@ pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
 
 /// Masks all secrets of a recognised form, and does not allocate if there are none. Every event
 /// passes through here.
-pub(crate) fn hide_string(text: &mut String) {
+pub fn hide_string(text: &mut String) {
     let found = find(text);
     if !found.is_empty() {
         *text = replace(text, found, |_| HIDDEN.to_owned());
@@ -119,7 +119,7 @@ pub(crate) fn hide_string(text: &mut String) {
 }
 
 /// Masks every string in a JSON value.
-pub(crate) fn hide_json(value: &mut Value) {
+pub fn hide_json(value: &mut Value) {
     match value {
         Value::String(text) => hide_string(text),
         Value::Array(items) => {
@@ -137,13 +137,13 @@ pub(crate) fn hide_json(value: &mut Value) {
 }
 
 /// Masks with one asterisk for each character, for a source line whose columns must stay in place.
-pub(crate) fn hide_in_place(line: &str) -> String {
+pub fn hide_in_place(line: &str) -> String {
     replace(line, find(line), |secret| "*".repeat(secret.chars().count()))
 }
 
 /// Masks a URL that is a credential in itself. Chat services put the key into the path or query of
 /// a webhook.
-pub(crate) fn hide_webhook(url: &str) -> String {
+pub fn hide_webhook(url: &str) -> String {
     /// Words in a path are shorter than this, and keys are longer.
     const KEY_LENGTH: usize = 16;
     let mut secrets = find(url);
@@ -159,7 +159,7 @@ pub(crate) fn hide_webhook(url: &str) -> String {
 }
 
 /// Masks the password of a text that is meant to be one URL, however malformed it is.
-pub(crate) fn hide_login(url: &str) -> String {
+pub fn hide_login(url: &str) -> String {
     let start = url.find("://").map_or(0, |at| at + 3);
     let colon = url[start..].find(':').map(|offset| start + offset + 1);
     let password =
@@ -168,14 +168,14 @@ pub(crate) fn hide_login(url: &str) -> String {
 }
 
 /// Returns the secrets of a recognised form in the arguments of a command.
-pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
+pub fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
     let text = quote_arguments(arguments);
     find(&text).into_iter().map(|range| text[range].to_owned()).collect()
 }
 
 /// Like [`in_arguments`], but leaves out a secret that the command also has as ordinary text, as in
 /// `postgres://postgres:postgres@db`. Masking such a word everywhere would give it away.
-pub(crate) fn distinct_in_arguments(arguments: &[String]) -> Vec<String> {
+pub fn distinct_in_arguments(arguments: &[String]) -> Vec<String> {
     let mut secrets = in_arguments(arguments);
     if !secrets.is_empty() {
         let shown = hide(&[], &quote_arguments(arguments));
@@ -198,13 +198,13 @@ pub(crate) fn in_value(value: &str) -> Vec<String> {
 
 /// Returns whether `text` contains a secret of a recognised form.
 #[cfg(feature = "full")]
-pub(crate) fn are_in(text: &str) -> bool {
+pub fn are_in(text: &str) -> bool {
     !find(text).is_empty()
 }
 
 /// Returns whether the value of a variable or option of this name is a secret. Only the end of the
 /// name counts, so `--password-file` and `--max-tokens` are not secrets.
-pub(crate) fn names_a_secret(name: &str) -> bool {
+pub fn names_a_secret(name: &str) -> bool {
     const ENDINGS: &[&str] = &[
         "_pass",
         "_pwd",
@@ -230,7 +230,7 @@ pub(crate) fn names_a_secret(name: &str) -> bool {
 /// Returns whether the value of a variable is an absolute path, or a list of them as in `PATH`. A
 /// random key or the path of a URL can begin with a slash too, so the path must begin with a
 /// directory of this host, or the variable must be named like a directory.
-pub(crate) fn is_path(name: &str, value: &str) -> bool {
+pub fn is_path(name: &str, value: &str) -> bool {
     // Unlike a look at the directory itself, the listing cannot hang on a file server.
     static TOP_LEVEL: LazyLock<Vec<OsString>> = LazyLock::new(|| {
         std::fs::read_dir("/")

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// Stable sorts that behave like the slice methods whose names begin with `sort`.
-pub(crate) trait StableSort<T> {
+pub trait StableSort<T> {
     /// Like [`slice::sort_by`].
     fn stable_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
 
@@ -64,7 +64,7 @@ fn rearrange(mut sources: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
 }
 
 /// Collects pairs into a map without sorting them first.
-pub(crate) trait CollectMap<K: Ord, V>: Iterator<Item = (K, V)> + Sized {
+pub trait CollectMap<K: Ord, V>: Iterator<Item = (K, V)> + Sized {
     /// Like `collect`: the last value of a repeated key wins.
     fn collect_map(self) -> BTreeMap<K, V> {
         let mut map = BTreeMap::new();

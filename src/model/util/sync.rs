@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 ///
 /// woodward keeps supervising after a panic in a task or an actor. No lock in this crate protects a
 /// multi-step update that such a panic could leave unusable.
-pub(crate) trait Locked<T> {
+pub trait Locked<T> {
     /// Blocks until the lock is acquired.
     fn locked(&self) -> MutexGuard<'_, T>;
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 /// Removes escape sequences, and replaces other control characters except tabs and line breaks by
 /// `?`. That includes the controls that change the direction of the text after them.
-pub(crate) fn inert(text: &str) -> Cow<'_, str> {
+pub fn inert(text: &str) -> Cow<'_, str> {
     inert_except(text, &[])
 }
 
@@ -60,7 +60,7 @@ fn colour_parameters(sequence: &str) -> Option<&str> {
 /// Returns the length of the escape sequence that `text` begins with, if that sequence is complete
 /// (ECMA-48). Such a sequence consists of ASCII characters. A sequence that carries text, such as a
 /// window title, is not recognized, so that it cannot hide that text.
-pub(crate) fn sequence_length(text: &[u8]) -> Option<usize> {
+pub fn sequence_length(text: &[u8]) -> Option<usize> {
     match text.strip_prefix(b"\x1b")? {
         [b'[', control @ ..] => {
             let parameters = control.iter().take_while(|byte| matches!(byte, b' '..=b'?')).count();

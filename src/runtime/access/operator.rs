@@ -5,24 +5,24 @@
 use std::sync::Arc;
 
 use tokio::sync::{broadcast, oneshot};
+use woodward_host::os::channels::terminal::WindowSize;
+use woodward_host::os::clock;
+use woodward_host::record::Record;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::{is_within, printable};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets;
+use woodward_model::util::values::encoding;
 
 use super::console::{AttachMode, Attachment, ConsoleEvent};
-use crate::os::channels::terminal::WindowSize;
-use crate::os::clock;
-use crate::record::Record;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::{is_within, printable};
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::plans::running_plan::WorkerRef;
-use crate::runtime::worker::{Execution, WorkerContext, WorkerState};
-use crate::runtime::{Closed, Handle, Who};
-use crate::util::report::{Code, Failure};
-use crate::util::secrets;
-use crate::util::values::encoding;
+use crate::dispatcher::inbox::Input;
+use crate::plans::running_plan::WorkerRef;
+use crate::worker::{Execution, WorkerContext, WorkerState};
+use crate::{Closed, Handle, Who};
 
 /// The dispatcher's description of a service.
-pub(in crate::runtime) struct FoundService {
+pub(crate) struct FoundService {
     pub plan: WorkerRef,
     /// The current generation, if there is one.
     pub worker: Option<Arc<WorkerState>>,
@@ -30,7 +30,7 @@ pub(in crate::runtime) struct FoundService {
 }
 
 /// Records the actions of one operator on one service.
-pub(in crate::runtime) struct Operator {
+pub(crate) struct Operator {
     record: Record,
     path: Arc<str>,
     who: Who,
@@ -71,7 +71,7 @@ impl Operator {
 
 /// The terminal of a client that runs a command.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) struct ClientTerminal {
+pub struct ClientTerminal {
     /// The window size.
     pub size: WindowSize,
     /// The value of `TERM`.
@@ -81,7 +81,7 @@ pub(crate) struct ClientTerminal {
 impl Handle {
     /// Attaches a client to the console of a service. Also returns the last screenful, and the
     /// queue of everything that follows it.
-    pub(crate) async fn attach(
+    pub async fn attach(
         &self,
         path: &str,
         mode: AttachMode,
@@ -104,12 +104,12 @@ impl Handle {
     }
 
     /// Fails if a service no longer has a console.
-    pub(crate) async fn check_console(&self, path: &str) -> Result<(), Failure> {
+    pub async fn check_console(&self, path: &str) -> Result<(), Failure> {
         self.find_console(path).await.map(drop)
     }
 
     /// Describes the console of a service for `status`.
-    pub(crate) async fn describe_console(&self, path: &str) -> String {
+    pub async fn describe_console(&self, path: &str) -> String {
         match self.find_console(path).await {
             Ok(console) => console.describe_clients(),
             Err(failure) => failure.message,
@@ -117,7 +117,7 @@ impl Handle {
     }
 
     /// Runs a command in the environment of a running service.
-    pub(crate) async fn execute(
+    pub async fn execute(
         &self,
         path: &str,
         command: Vec<String>,
@@ -174,10 +174,7 @@ impl Handle {
         Ok(console)
     }
 
-    pub(in crate::runtime) async fn find_service(
-        &self,
-        path: &str,
-    ) -> Result<Option<FoundService>, Failure> {
+    pub(crate) async fn find_service(&self, path: &str) -> Result<Option<FoundService>, Failure> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::FindService { path: path.into(), answer });
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))

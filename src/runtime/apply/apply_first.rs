@@ -8,22 +8,22 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::Exit;
 use woodward_engine::spec::{self, Status};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_host::record::format::{self, parent};
+use woodward_model::plan::Plan;
+use woodward_model::plan::diff::{self, Effect};
+use woodward_model::plan::outline::children_by_path;
+use woodward_model::tree::named_files::{Recorded, list_paths};
+use woodward_model::util::report::Failure;
+use woodward_model::util::secrets::hide;
 
 use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::plan::diff::{self, Effect};
-use crate::plan::outline::children_by_path;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::record::format::{self, parent};
-use crate::runtime::Who;
-use crate::runtime::changes::Update;
-use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
-use crate::tree::named_files::{Recorded, list_paths};
-use crate::util::report::Failure;
-use crate::util::secrets::hide;
+use crate::Who;
+use crate::changes::Update;
+use crate::dispatcher::inbox::{ApplyStep, Input};
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -155,7 +155,7 @@ impl Applier<'_> {
     /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which
     /// of them the engine is to skip. Going back runs none: an old migration must not
     /// run against a newer schema, and its failure must not keep the old release down.
-    pub(in crate::runtime) async fn run_one_shots_first(
+    pub(crate) async fn run_one_shots_first(
         &self,
         id: u64,
         proposal: &mut Proposal,
@@ -290,7 +290,7 @@ impl Applier<'_> {
         }
 
         self.progress.waiting_for(id, format!("{path} to finish; it was killed"));
-        crate::runtime::plans::secrets::remember_plan(&format!("next tree {}", plan.tree.id), plan);
+        crate::plans::secrets::remember_plan(&format!("next tree {}", plan.tree.id), plan);
         let (started, generation) = oneshot::channel();
         let (ended, mut end) = oneshot::channel();
         let step = ApplyStep::Run {
@@ -352,7 +352,7 @@ impl Applier<'_> {
 
 /// Returns the path, PID and start time of each one-shot that the previous daemon was running
 /// first. This daemon stops them.
-pub(in crate::runtime) fn left_over(os: &crate::os::Os) -> Arc<[(String, i32, u64)]> {
+pub(crate) fn left_over(os: &woodward_host::os::Os) -> Arc<[(String, i32, u64)]> {
     let found = os.found().into_iter().filter(|found| found.ended.is_none());
     let first = found.filter_map(|found| {
         Some((found.path.strip_suffix("#apply")?.to_owned(), found.pid, clock::started(found.pid)))

@@ -4,24 +4,25 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::Notice;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn_blocking;
+
 use super::apply_first::expected_to_precede;
 use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
 use super::skipped_steps::show_as_staying;
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
-use crate::plan::Plan;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::Notice;
-use crate::runtime::Handle;
-use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
-use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Terms, Update, notice};
-use crate::runtime::plans::set::{self, Set};
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::runtime::recovery::boot::{InvalidTree, NextStart};
-use crate::runtime::supervisord::programs::GroupChange;
-use crate::util::report::Failure;
-use crate::util::task::spawn_blocking;
+use crate::Handle;
+use crate::changes::machine::{Candidate, Cause, Configuration, Revision};
+use crate::changes::store::{Snapshot, format_vars};
+use crate::changes::{Terms, Update, notice};
+use crate::plans::set::{self, Set};
+use crate::recovery::applied::{Applied, Source};
+use crate::recovery::boot::{InvalidTree, NextStart};
+use crate::supervisord::programs::GroupChange;
 
 /// What a request asks for.
 #[cfg_attr(
@@ -29,7 +30,7 @@ use crate::util::task::spawn_blocking;
     allow(dead_code, reason = "the small build has no apply command")
 )]
 #[derive(Clone)]
-pub(crate) enum Operation {
+pub enum Operation {
     Wanted(Wanted),
     /// An undo of the last change of this tree only.
     Undo(String),
@@ -49,10 +50,7 @@ pub(crate) enum Operation {
 impl Operation {
     /// Returns the tree and the revision to record if the files of this request turn out to be
     /// invalid.
-    pub(in crate::runtime) fn as_invalid_revision(
-        &self,
-        applied: &Applied,
-    ) -> Option<(String, Configuration)> {
+    pub(crate) fn as_invalid_revision(&self, applied: &Applied) -> Option<(String, Configuration)> {
         let Operation::Wanted(Wanted::File(file, vars)) = self else { return None };
         let source = match (file, applied.sources()) {
             (None, [only]) => only,
@@ -64,7 +62,7 @@ impl Operation {
 }
 
 /// The trees of one request, read and validated.
-pub(in crate::runtime) struct Batch {
+pub(crate) struct Batch {
     /// The configuration that they were compared with.
     pub(super) earlier: Arc<Applied>,
     /// The trees to remove, each with the digest that its removal must have.
@@ -72,9 +70,9 @@ pub(in crate::runtime) struct Batch {
     pub(super) proposals: Vec<Proposal>,
     pub(super) cause: Cause,
     /// For a rollback or an undo, the revision that it restores in each tree.
-    pub(in crate::runtime) restores: HashMap<String, u64>,
+    pub(crate) restores: HashMap<String, u64>,
     /// What the client learns before anything is done.
-    pub(in crate::runtime) announcements: Vec<FactLine>,
+    pub(crate) announcements: Vec<FactLine>,
     /// The files that were invalid when woodward started, and that have been fixed or removed
     /// since.
     pub(super) no_longer_invalid: Vec<PathBuf>,
@@ -94,12 +92,7 @@ pub(in crate::runtime) struct Batch {
 
 impl Batch {
     /// Notes which revision the proposal for `tree` creates or joins.
-    pub(in crate::runtime) fn assign(
-        &mut self,
-        tree: &str,
-        revision: Option<Revision>,
-        is_joined: bool,
-    ) {
+    pub(crate) fn assign(&mut self, tree: &str, revision: Option<Revision>, is_joined: bool) {
         if let Some(proposal) =
             self.proposals.iter_mut().find(|proposal| proposal.source.id == tree)
         {
@@ -108,12 +101,12 @@ impl Batch {
         }
     }
 
-    pub(in crate::runtime) fn terms(&self) -> &Terms {
+    pub(crate) fn terms(&self) -> &Terms {
         &self.terms
     }
 
     /// Returns the IDs of the trees that it changes or removes.
-    pub(in crate::runtime) fn trees(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn trees(&self) -> impl Iterator<Item = &String> {
         self.removals
             .iter()
             .map(|(tree, _)| tree)
@@ -121,18 +114,18 @@ impl Batch {
     }
 
     /// Returns the identities of the revisions that it creates or joins.
-    pub(in crate::runtime) fn identities(&self) -> Vec<String> {
+    pub(crate) fn identities(&self) -> Vec<String> {
         let revisions = self.proposals.iter().filter_map(|proposal| proposal.revision.as_ref());
         revisions.map(|revision| revision.configuration.identity.clone()).collect()
     }
 
-    pub(in crate::runtime) fn notices(&self) -> Vec<FactLine> {
+    pub(crate) fn notices(&self) -> Vec<FactLine> {
         self.notices.clone()
     }
 
     /// Returns the warnings about its files. They are only for the client, because each SIGHUP
     /// would repeat them.
-    pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
+    pub(crate) fn warnings(&self) -> Vec<FactLine> {
         let all = self
             .proposals
             .iter()
@@ -286,7 +279,7 @@ type Candidates = (Vec<(String, Candidate)>, Vec<Snapshot>);
 impl Applier<'_> {
     /// Reads and validates a request, also against the other trees and against the digests that it
     /// must have.
-    pub(in crate::runtime) async fn read_batch(
+    pub(crate) async fn read_batch(
         &self,
         operation: Operation,
         terms: Terms,
@@ -354,7 +347,7 @@ impl Applier<'_> {
 
     /// Returns each tree of a request with the paths that it stops at once. A rolling restart is
     /// not included, because it waits for each instance separately.
-    pub(in crate::runtime) async fn stopped_by(
+    pub(crate) async fn stopped_by(
         &self,
         batch: &Batch,
     ) -> Result<Vec<(String, Vec<String>)>, Refused> {
@@ -369,7 +362,7 @@ impl Applier<'_> {
     }
 
     /// Returns the notices and forecasts of a request. It does not wait for other changes.
-    pub(in crate::runtime) async fn dry_run(
+    pub(crate) async fn dry_run(
         &self,
         operation: Operation,
         terms: &Terms,
@@ -418,10 +411,7 @@ impl Applier<'_> {
     }
 
     /// Describes the trees of a request for the machine.
-    pub(in crate::runtime) async fn candidates(
-        &self,
-        batch: &Batch,
-    ) -> Result<Candidates, Failure> {
+    pub(crate) async fn candidates(&self, batch: &Batch) -> Result<Candidates, Failure> {
         let mut trees: Vec<_> =
             batch.removals.iter().map(|(tree, _)| (tree.clone(), Candidate::Remove)).collect();
         let running = self.runtime.plans();

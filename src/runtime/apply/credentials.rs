@@ -9,16 +9,16 @@ use std::path::PathBuf;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use woodward_engine::Gen;
+use woodward_host::os::process::credentials::{self, Secrets};
+use woodward_model::util::input::READ_TIMEOUT;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
 
 use super::{Applier, Batch, Refused};
-use crate::os::process::credentials::{self, Secrets};
-use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
-use crate::util::input::READ_TIMEOUT;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
+use crate::dispatcher::inbox::{ApplyStep, Input};
 
 /// The credentials of a running service.
-pub(in crate::runtime) struct InstalledCredentials {
+pub(crate) struct InstalledCredentials {
     pub path: String,
     pub generation: Gen,
     /// The name and the source of each credential.

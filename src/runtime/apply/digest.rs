@@ -9,14 +9,15 @@
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::Plan;
+
 use super::{Forecast, Refused, Reload, What};
-use crate::plan::ChildPath;
-use crate::plan::Plan;
-use crate::runtime::recovery::applied::Source;
+use crate::recovery::applied::Source;
 
 /// Returns the digest of one tree. `old` is the version and source of the running tree, and `new`
 /// is `None` for a removal.
-pub(in crate::runtime) fn of_tree(
+pub(crate) fn of_tree(
     forecast: &Forecast,
     old: Option<(u64, &Source)>,
     new: Option<(&Plan, &Source)>,
@@ -70,7 +71,7 @@ pub(super) fn check_request(trees: &[String], expect: &[String]) -> Result<(), R
 
 /// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry
 /// run needs it.
-pub(in crate::runtime) fn check_tree(
+pub(crate) fn check_tree(
     expected: Option<&str>,
     dry: bool,
     digest: impl FnOnce() -> String,

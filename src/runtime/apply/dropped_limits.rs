@@ -5,15 +5,16 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use woodward_host::record::format::is_within;
+use woodward_model::plan::{ChildPath, Plan};
+use woodward_model::safe_path;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::input::{READ_TIMEOUT, hang};
+
 use super::Applier;
-use crate::plan::{ChildPath, Plan};
-use crate::record::format::is_within;
-use crate::runtime::changes::notice;
-use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::safe_path;
-use crate::tree::{self, Options};
-use crate::util::input::{READ_TIMEOUT, hang};
+use crate::changes::notice;
+use crate::plans::set;
+use crate::recovery::applied::{Applied, Source};
 
 /// The limits that an apply drops.
 #[derive(Clone)]

@@ -1,14 +1,15 @@
 //! Refuses a rollback or an undo unless the named files are those of its target. Going back changes
 //! no files, so it would start other code under the name of that revision.
 
+use woodward_model::tree::named_files::{describe_refused_rollback, list_paths};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::task::spawn_blocking;
+
 use super::{Applier, Batch, Refused};
-use crate::runtime::changes::Revisions;
-use crate::runtime::changes::drift::Drift;
-use crate::runtime::changes::store::Snapshot;
-use crate::tree::named_files::{describe_refused_rollback, list_paths};
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::task::spawn_blocking;
+use crate::changes::Revisions;
+use crate::changes::drift::Drift;
+use crate::changes::store::Snapshot;
 
 /// The revision whose named files the disk must have.
 #[derive(Clone)]
@@ -94,7 +95,7 @@ fn advice_to_restore(drift: &Drift) -> String {
 impl Applier<'_> {
     /// Compares the files again, because they may have changed while the change waited or its hooks
     /// ran.
-    pub(in crate::runtime) async fn check_exact_files(&self, batch: &Batch) -> Result<(), Failure> {
+    pub(crate) async fn check_exact_files(&self, batch: &Batch) -> Result<(), Failure> {
         for files in batch.exact_files.clone() {
             let (handle, applied) = (self.runtime.clone(), batch.earlier.clone());
             let check = move || {

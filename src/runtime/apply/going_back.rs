@@ -2,21 +2,22 @@
 
 use std::sync::Arc;
 
+use woodward_host::record::events::typed::Notice;
+use woodward_model::plan::Plan;
+use woodward_model::tree::named_files::list_paths;
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::values::shell_quote;
+
 use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
 use super::{Batch, Proposal, Refused};
-use crate::plan::Plan;
-use crate::record::events::typed::Notice;
-use crate::runtime::changes::drift::Drift;
-use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
-use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Environment, Revisions, Terms, notice};
-use crate::runtime::plans::set;
-use crate::tree::named_files::list_paths;
-use crate::util::input;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::values::shell_quote;
+use crate::changes::drift::Drift;
+use crate::changes::machine::{Cause, Revision, RevisionLedger, Undo};
+use crate::changes::store::{Snapshot, format_vars};
+use crate::changes::{Environment, Revisions, Terms, notice};
+use crate::plans::set;
 
 fn rollback_target<'l>(
     ledger: &'l RevisionLedger,

@@ -1,11 +1,12 @@
 //! Finds the edits of a tree file that have no effect, because a `--var` or a `woodward set`
 //! overrides them.
 
-use crate::runtime::plans::{set, values};
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::tree::{self, Files, Options};
-use crate::util::sort::CollectMap;
-use crate::util::values::shell_quote;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::shell_quote;
+
+use crate::plans::{set, values};
+use crate::recovery::applied::{Applied, Source};
 
 /// Returns a sentence for each such edit. `options` has read the new files, and `given` has the
 /// variables of this apply. It blocks on the file system.

@@ -1,17 +1,20 @@
 //! Looks for the image of a container on behalf of an apply, and pulls it.
 //!
-//! The service's own wrapper does that (`tools/container/prefetch.rs`), with the service's
+//! The service's own wrapper does that (`commands/container/prefetch.rs`), with the service's
 //! variables, so it uses the runtime, the options and the logins that the start will use.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::os::{ExitStatus, Os, Program};
-use crate::plan::WorkerPlan;
-use crate::plan::container::{self, IMAGE_NEEDS_PULL, IMAGE_UNAVAILABLE, Root, is_engines};
-use crate::runtime::command;
-use crate::util::secrets::collection::hide_output;
-use crate::util::task::spawn;
+use woodward_host::os::{ExitStatus, Os, Program};
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::container::{
+    self, IMAGE_NEEDS_PULL, IMAGE_UNAVAILABLE, Root, is_engines,
+};
+use woodward_model::util::secrets::collection::hide_output;
+use woodward_model::util::task::spawn;
+
+use crate::command;
 
 /// How long the runtime may take to say whether it has an image.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);

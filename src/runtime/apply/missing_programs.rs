@@ -11,25 +11,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_host::os::process::preflight;
+use woodward_host::os::{Program, SpawnError};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::state::{ChildState, Wanted};
+use woodward_host::record::view::State;
+use woodward_model::plan::step_environment::File;
+use woodward_model::plan::{ChildPath, Plan, WorkerPlan, instantiate};
+use woodward_model::safe_path;
+use woodward_model::tree::service::environment_file;
+use woodward_model::util::fstab::BareMounts;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::task::spawn_blocking;
+
 use super::missing_images::{Availability, Image};
 use super::providers::Providers;
 use super::start_order::started_before;
 use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
-use crate::os::process::preflight;
-use crate::os::{Program, SpawnError};
-use crate::plan::step_environment::File;
-use crate::plan::{ChildPath, Plan, WorkerPlan, instantiate};
-use crate::record::events::fact::FactLine;
-use crate::record::state::{ChildState, Wanted};
-use crate::record::view::State;
-use crate::runtime::changes::{Update, notice};
-use crate::runtime::{Who, worker};
-use crate::safe_path;
-use crate::tree::service::environment_file;
-use crate::util::fstab::BareMounts;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::task::spawn_blocking;
+use crate::changes::{Update, notice};
+use crate::{Who, worker};
 
 /// How long the search for an image goes on although a later change is waiting. A registry reports
 /// a missing image within this time, whereas a download can take many minutes.

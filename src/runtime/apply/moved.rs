@@ -4,15 +4,16 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use woodward_model::plan::{Plan, WorkerPlan};
+use woodward_model::tree;
+use woodward_model::util::input;
+use woodward_model::util::secrets::hide;
+use woodward_model::util::values::list_first;
+
 use super::Refused;
 use super::proposal::source_of;
 use super::{Batch, Proposal, Purpose};
-use crate::plan::{Plan, WorkerPlan};
-use crate::runtime::changes::notice;
-use crate::tree;
-use crate::util::input;
-use crate::util::secrets::hide;
-use crate::util::values::list_first;
+use crate::changes::notice;
 
 /// A note names at most this many services.
 const MAX_NAMED: usize = 5;

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use woodward_model::tree::syntax::head;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::encoding::to_path;
+
 use super::proposal::source_of;
 use super::{Batch, Proposal};
-use crate::runtime::recovery::applied::{Source, StartCommand};
-use crate::runtime::recovery::boot::{InvalidTree, NextStart};
-use crate::runtime::saved::Saved;
-use crate::tree::syntax::head;
-use crate::tree::{self, Options};
-use crate::util::input;
-use crate::util::report::{Code, Failure};
-use crate::util::values::encoding::to_path;
+use crate::recovery::applied::{Source, StartCommand};
+use crate::recovery::boot::{InvalidTree, NextStart};
+use crate::saved::Saved;
 
 impl Batch {
     /// Fails if a tree would be invalid at the next start because of this change. It blocks on the

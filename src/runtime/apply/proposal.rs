@@ -7,30 +7,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use woodward_engine::Gen;
+use woodward_model::plan::{ChildPath, Plan, diff, sockets};
+use woodward_model::tree::named_files::{ChangedPath, Hashing};
+use woodward_model::tree::syntax::head;
+use woodward_model::tree::{self, Files, Options, TreeKeys};
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
 
 use super::Refused;
 use super::dropped_limits::{self, DroppedLimits};
-use crate::plan::{ChildPath, Plan, diff, sockets};
-use crate::runtime::changes::machine::Revision;
-use crate::runtime::changes::store::Snapshot;
-use crate::runtime::plans::set::{self, LimitChange, Set};
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::runtime::recovery::boot;
-use crate::runtime::saved::Saved;
-use crate::runtime::supervisord::programs::{GroupChange, not_supervisord};
-use crate::tree::named_files::{ChangedPath, Hashing};
-use crate::tree::syntax::head;
-use crate::tree::{self, Files, Options, TreeKeys};
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::input;
-use crate::util::report::{Code, Failure};
+use crate::changes::machine::Revision;
+use crate::changes::store::Snapshot;
+use crate::plans::set::{self, LimitChange, Set};
+use crate::recovery::applied::{Applied, Source};
+use crate::recovery::boot;
+use crate::saved::Saved;
+use crate::supervisord::programs::{GroupChange, not_supervisord};
 
 /// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]
-pub(in crate::runtime) struct Proposal {
-    pub(in crate::runtime) plan: Arc<Plan>,
-    pub(in crate::runtime) source: Source,
-    pub(in crate::runtime) options: Options,
+pub(crate) struct Proposal {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) source: Source,
+    pub(crate) options: Options,
     /// The keys that its files set for each path.
     pub(super) keys: Arc<TreeKeys>,
     /// The keys that the files of the running tree set. It is `None` for a new tree.
@@ -39,20 +39,20 @@ pub(in crate::runtime) struct Proposal {
     /// the files may differ.
     pub(super) is_from_disk: bool,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
-    pub(in crate::runtime) overrides: Option<Option<String>>,
+    pub(crate) overrides: Option<Option<String>>,
     /// The overrides that do not fit its files.
     pub(super) dropped_limits: Option<DroppedLimits>,
     /// `Some` if it changes only limits. They are then recorded instead of an apply.
-    pub(in crate::runtime) limit_changes: Option<Vec<LimitChange>>,
-    pub(in crate::runtime) purpose: Purpose,
-    /// See [`Terms::skips_trials`](crate::runtime::changes::Terms::skips_trials).
-    pub(in crate::runtime) skips_trials: bool,
+    pub(crate) limit_changes: Option<Vec<LimitChange>>,
+    pub(crate) purpose: Purpose,
+    /// See [`Terms::skips_trials`](crate::changes::Terms::skips_trials).
+    pub(crate) skips_trials: bool,
     /// The new warnings about files that were read from disk, one line each.
     pub(super) warnings: Vec<String>,
     /// One-shots with `apply_first` that the engine is not to run.
-    pub(in crate::runtime) already_run: Vec<String>,
+    pub(crate) already_run: Vec<String>,
     /// One-shots that have run for an earlier change, and that the engine has to run for this one.
-    pub(in crate::runtime) not_run: Vec<String>,
+    pub(crate) not_run: Vec<String>,
     /// For going back, the named paths that do not have the files of its target.
     pub(super) unrestored: Vec<ChangedPath>,
     /// Whether going back has found the files of its target, or an operator has accepted others.
@@ -64,20 +64,20 @@ pub(in crate::runtime) struct Proposal {
     /// The version of the plan before any of them has run.
     pub(super) submitted_version: u64,
     /// The revision that this proposal creates or joins.
-    pub(in crate::runtime) revision: Option<Revision>,
+    pub(crate) revision: Option<Revision>,
     /// Whether that revision is already in effect.
     pub(super) is_joined: bool,
     /// The digest that this tree must have when it is applied.
-    pub(in crate::runtime) expected: Option<String>,
+    pub(crate) expected: Option<String>,
     /// Whether its preview also finds out what the services would wait for.
-    pub(in crate::runtime) explains_waits: bool,
+    pub(crate) explains_waits: bool,
     /// The running services whose credentials differ from their sources.
-    pub(in crate::runtime) outdated_credentials: Vec<(String, Gen)>,
+    pub(crate) outdated_credentials: Vec<(String, Gen)>,
 }
 
 /// Why a tree was read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     Files,
     Undo,
     Set,
@@ -122,7 +122,7 @@ impl Proposal {
     }
 
     /// Returns whether the named files on disk are those that its services are to run.
-    pub(in crate::runtime) fn has_checked_files(&self) -> bool {
+    pub(crate) fn has_checked_files(&self) -> bool {
         self.is_from_disk || self.accepts_disk
     }
 
@@ -452,7 +452,7 @@ fn read_proposal(
     });
     let reading = reading.admit(given, |id| {
         tree::running_users(running.iter().map(Arc::as_ref), id)
-            .unwrap_or_else(|| crate::runtime::changes::stored_users(saved, file, id))
+            .unwrap_or_else(|| crate::changes::stored_users(saved, file, id))
     });
     let errors = reading
         .diagnostics
@@ -487,8 +487,9 @@ fn read_proposal(
         }));
     }
     if of_tree.is_none() {
-        crate::runtime::systemd::claim::check_unclaimed(&id).map_err(|failure| {
-            Unreadable::Invalid { error: failure.message, hint: failure.hint }
+        crate::systemd::claim::check_unclaimed(&id).map_err(|failure| Unreadable::Invalid {
+            error: failure.message,
+            hint: failure.hint,
         })?;
     }
 

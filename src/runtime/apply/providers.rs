@@ -4,12 +4,12 @@
 use std::collections::HashMap;
 
 use woodward_engine::spec::{Child, Kind};
+use woodward_host::record::view::State;
+use woodward_model::plan::{WorkerPlan, outline};
 
 use super::start_order::started_after;
 use super::{Forecast, PathForecast, Proposal, What};
-use crate::plan::{WorkerPlan, outline};
-use crate::record::view::State;
-use crate::runtime::CompactView;
+use crate::CompactView;
 
 /// The children that start after one that may provide something, each with the path of that one.
 pub(super) struct Providers<'a> {

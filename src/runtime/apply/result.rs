@@ -5,11 +5,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use woodward_engine::Reply;
+use woodward_model::plan::diff::Change;
+use woodward_model::util::report::{Code, Failure};
 
 use super::Waits;
-use crate::plan::diff::Change;
-use crate::runtime::plans::values::ChangedValue;
-use crate::util::report::{Code, Failure};
+use crate::plans::values::ChangedValue;
 
 /// The reason why an apply was refused, for the steps that treat some reasons differently. Clients
 /// get a [`Failure`].
@@ -96,7 +96,7 @@ impl From<Refused> for Failure {
             Refused::Failed(failure) | Refused::OfTree { failure, .. } => failure,
             Refused::Closed => Failure::new(Code::TryAgain, error),
             Refused::Broken(_) => Failure::new(Code::Config, error),
-            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(crate::os::pacemaker::hint_or(format!(
+            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(woodward_host::os::pacemaker::hint_or(format!(
                 "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
                 running.join(", ")
             ))),
@@ -139,12 +139,12 @@ pub struct Forecast {
     pub cut: Option<Vec<String>>,
     /// In a dry run, what the services would wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) waits: Vec<Waits>,
+    pub waits: Vec<Waits>,
 }
 
 impl Forecast {
     /// Returns a forecast without the details of a dry run.
-    pub(crate) fn new(tree: String, paths: Vec<PathForecast>) -> Forecast {
+    pub fn new(tree: String, paths: Vec<PathForecast>) -> Forecast {
         Forecast { tree, paths, digest: None, cut: None, waits: Vec::new() }
     }
 
@@ -230,10 +230,10 @@ pub struct Changed {
 }
 
 /// The dispatcher's response to a proposal. It has the waits only if the proposal asks for them.
-pub(in crate::runtime) type ApplyResponse = Result<(Reload, Vec<Waits>), Refused>;
+pub(crate) type ApplyResponse = Result<(Reload, Vec<Waits>), Refused>;
 
 /// An apply that is in progress for one tree.
-pub struct Reload {
+pub(crate) struct Reload {
     /// What the apply does.
     pub forecast: Forecast,
     /// Receives the engine's reply when everything has been started. It is `None` for a dry run.

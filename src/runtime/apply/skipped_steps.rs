@@ -1,14 +1,15 @@
 //! Names the `apply_first` steps that going back skips, and those that an apply repeats.
 
+use woodward_host::record::state::Cause as ChildCause;
+use woodward_host::record::view::State;
+use woodward_model::util::values::shell_quote;
+use woodward_model::util::values::timestamps::Timestamp;
+
 use super::apply_first::skipped_by_going_back;
 use super::{Applier, Batch, Forecast, Proposal, Purpose, Refused, What};
-use crate::record::state::Cause as ChildCause;
-use crate::record::view::State;
-use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger};
-use crate::runtime::changes::notice;
-use crate::runtime::{Handle, Who};
-use crate::util::values::shell_quote;
-use crate::util::values::timestamps::Timestamp;
+use crate::changes::machine::{Cause, Revision, RevisionLedger};
+use crate::changes::notice;
+use crate::{Handle, Who};
 
 /// Each step gets a command of its own, so that no operator runs a migration along with a build.
 fn describe_skipped(step: &str) -> String {
@@ -35,10 +36,7 @@ fn not_run_since(handle: &Handle, revision: &Revision, steps: &[String]) -> Vec<
 
 /// Returns a sentence if the next start will run a step that going back has skipped. `revision` is
 /// the one in effect.
-pub(in crate::runtime) fn note_on_overdue_steps(
-    handle: &Handle,
-    revision: &Revision,
-) -> Option<String> {
+pub(crate) fn note_on_overdue_steps(handle: &Handle, revision: &Revision) -> Option<String> {
     let view = handle.view.load();
     let mut steps = not_run_since(handle, revision, &revision.configuration.overdue_steps);
     // A step that has failed meanwhile is a problem already.

@@ -4,11 +4,12 @@
 //! a refused apply: its build may have replaced the output, which an apply of the good commit must
 //! not deploy. The ledger therefore records each run, until an apply or a way back takes effect.
 
+use woodward_model::plan::WorkerPlan;
+use woodward_model::util::values::fnv1a;
+
 use super::{Applier, Proposal};
-use crate::plan::WorkerPlan;
-use crate::runtime::changes::machine::{Build, ChangeInput, RevisionLedger};
-use crate::runtime::recovery::applied::Applied;
-use crate::util::values::fnv1a;
+use crate::changes::machine::{Build, ChangeInput, RevisionLedger};
+use crate::recovery::applied::Applied;
 
 /// Returns a digest of the command and the files of a step.
 fn input_of(step: &WorkerPlan) -> u64 {

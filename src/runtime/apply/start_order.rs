@@ -4,9 +4,8 @@
 use std::collections::HashMap;
 
 use woodward_engine::spec::{self, Kind, Order, Supervisor, Tree};
-
-use crate::plan::{ChildPath, outline};
-use crate::util::sort::StableSort;
+use woodward_model::plan::{ChildPath, outline};
+use woodward_model::util::sort::StableSort;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Direction {
@@ -28,7 +27,7 @@ pub(super) fn started_after<'a>(tree: &Tree, paths: &[&'a str]) -> HashMap<Strin
 }
 
 /// Returns the children that start before one of `paths`, in start order.
-pub(in crate::runtime) fn started_before(tree: &Tree, paths: &[&str]) -> Vec<String> {
+pub(crate) fn started_before(tree: &Tree, paths: &[&str]) -> Vec<String> {
     search(tree, paths, Direction::Earlier).into_iter().rev().map(|(path, _)| path).collect()
 }
 

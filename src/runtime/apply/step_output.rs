@@ -4,14 +4,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use woodward_model::plan::WorkerPlan;
+use woodward_model::tree::named_files::Recorded;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::task::spawn_blocking;
+
 use super::{Applier, Proposal, Refused};
-use crate::plan::WorkerPlan;
-use crate::runtime::Who;
-use crate::runtime::changes::machine::Phase;
-use crate::runtime::changes::store::Snapshot;
-use crate::tree::named_files::Recorded;
-use crate::tree::{self, Files, Options};
-use crate::util::task::spawn_blocking;
+use crate::Who;
+use crate::changes::machine::Phase;
+use crate::changes::store::Snapshot;
 
 impl Proposal {
     pub(super) fn named(&self) -> Recorded {

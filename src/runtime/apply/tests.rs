@@ -1,17 +1,18 @@
 //! Tests of reading a change and of applying it to several trees.
 
+use woodward_host::os::{self, Os};
+use woodward_host::record::{Places, Record};
+use woodward_model::plan::Plan;
+use woodward_model::tree::{self, Options};
+
 use super::proposal::read_proposals;
 use super::*;
-use crate::os::{self, Os};
-use crate::plan::Plan;
-use crate::record::{Places, Record};
-use crate::runtime::changes::Terms;
-use crate::runtime::embedding::task::Tasks;
-use crate::runtime::faults::Faults;
-use crate::runtime::hosts::groups::Groups;
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::runtime::{KernelConfig, start};
-use crate::tree::{self, Options};
+use crate::changes::Terms;
+use crate::embedding::task::Tasks;
+use crate::faults::Faults;
+use crate::hosts::groups::Groups;
+use crate::recovery::applied::{Applied, Source};
+use crate::{KernelConfig, start};
 
 fn tree(id: &str, seconds: u32, more: &str) -> String {
     let child = |id| format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep {seconds}\"\n");

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use woodward_model::plan::{Plan, WorkerPlan, diff};
+
 use super::{Proposal, Purpose};
-use crate::plan::{Plan, WorkerPlan, diff};
 
 /// Returns whether a service runs code from this host's disk, and does not name it. A one-shot
 /// loads its code at each run.

@@ -5,15 +5,16 @@ use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::plan::Plan;
+use woodward_model::plan::mounts::{MountCheck, first_bare, mountable_line};
+use woodward_model::tree::unusable_paths;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::task::spawn_blocking;
+
 use super::{Applier, Batch, Purpose, Refused, What};
-use crate::plan::Plan;
-use crate::plan::mounts::{MountCheck, first_bare, mountable_line};
-use crate::record::events::fact::FactLine;
-use crate::runtime::changes::notice;
-use crate::tree::unusable_paths;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::task::spawn_blocking;
+use crate::changes::notice;
 
 /// Returns the first error of each service that has one. It blocks on the file system.
 fn errors(plan: &Plan) -> HashMap<String, String> {

@@ -6,7 +6,7 @@ use woodward_engine::ApplyWaits;
 
 /// The waits of one service, or of a supervisor that restarts as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Waits {
+pub struct Waits {
     pub path: String,
     /// The starts that it waits for while it keeps running.
     while_running: Awaited,
@@ -37,7 +37,7 @@ impl From<ApplyWaits> for Waits {
 
 impl Waits {
     /// Returns a clause for each kind of wait, such as `is down while it waits for shop/migrate`.
-    pub(crate) fn describe(&self) -> Vec<String> {
+    pub fn describe(&self) -> Vec<String> {
         let kinds = [
             ("keeps running while it waits for", &self.while_running),
             ("is down while it waits for the stop of", &self.for_stops),

@@ -6,26 +6,26 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{Cause, ChildState, Moment};
+use woodward_host::record::waits::{WaitKind, WaitState};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::machine::Phase;
 use super::{Changes, Environment, Following, Terms, Update};
-use crate::record::events::kinds::EventKind;
-use crate::record::format::is_within;
-use crate::record::state::{Cause, ChildState, Moment};
-use crate::record::waits::{WaitKind, WaitState};
-use crate::runtime::Who;
-use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
-use crate::runtime::probes::busy::{self, Decision, Deferral, Interruption};
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use crate::Who;
+use crate::apply::{Batch, Operation, Refused, Wanted};
+use crate::probes::busy::{self, Decision, Deferral, Interruption};
 
 /// How often a waiting change looks for a reason to give up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the next daemon needs to submit a waiting change again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SavedChange {
+pub struct SavedChange {
     request: SavedRequest,
     rollback: bool,
     save: Vec<(String, String)>,
@@ -71,7 +71,7 @@ fn not_applied(why: &str) -> Failure {
 
 impl Changes {
     /// Submits a change that was waiting when the previous daemon exited.
-    pub(in crate::runtime) fn resubmit(&self, id: String, change: SavedChange, who: Who) {
+    pub(crate) fn resubmit(&self, id: String, change: SavedChange, who: Who) {
         let operation = match change.request {
             SavedRequest::File(file, vars) => Operation::Wanted(Wanted::File(file, vars)),
             SavedRequest::Undo(None) => Operation::Wanted(Wanted::Before),
@@ -126,7 +126,7 @@ impl Changes {
 
     /// Returns all updates of the change that continues this wait of the previous daemon. Only one
     /// client gets them.
-    pub(crate) fn take_resumed(&self, id: &str) -> Option<(Following, Terms)> {
+    pub fn take_resumed(&self, id: &str) -> Option<(Following, Terms)> {
         self.progress.resumed.locked().remove(id)
     }
 

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
+use woodward_host::os::clock;
+use woodward_model::import::supervisord::direct::Programs;
+use woodward_model::safe_path;
+use woodward_model::tree::named_files::{ChangedPath, Recorded};
+use woodward_model::tree::syntax::files::Files;
+use woodward_model::util::task::spawn_blocking;
+use woodward_model::util::values::encoding::{from_path, to_path};
 
 use super::Revisions;
 use super::store::Snapshot;
-use crate::import::supervisord::direct::Programs;
-use crate::os::clock;
-use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::{Applied, OtherFiles};
-use crate::safe_path;
-use crate::tree::named_files::{ChangedPath, Recorded};
-use crate::tree::syntax::files::Files;
-use crate::util::task::spawn_blocking;
-use crate::util::values::encoding::{from_path, to_path};
+use crate::plans::set;
+use crate::recovery::applied::{Applied, OtherFiles};
 
 /// How long a query waits for a comparison. A slower one goes on, and a later query gets its
 /// result.
@@ -34,7 +34,7 @@ pub(super) type Comparisons = Arc<Mutex<BTreeMap<String, (Drift, Duration)>>>;
 
 /// How the named files on disk differ from those of a revision.
 #[derive(Clone, Default)]
-pub(in crate::runtime) struct Drift {
+pub(crate) struct Drift {
     tree_file: PathBuf,
     recorded: Recorded,
     /// The named paths that differ.
@@ -47,31 +47,31 @@ impl Drift {
     }
 
     /// Compares the disk with the revision in effect. It blocks on the file system.
-    pub(in crate::runtime) fn from_running(applied: &Applied, tree: &str) -> Drift {
+    pub(crate) fn from_running(applied: &Applied, tree: &str) -> Drift {
         let (file, recorded) = applied.named_files(tree).unwrap_or_default();
         Drift::compare(file, recorded, &[])
     }
 
     /// Compares the disk with a stored revision. What the revision in effect lists as data does not
     /// count. It blocks on the file system.
-    pub(in crate::runtime) fn from_stored(applied: &Applied, revision: &Snapshot) -> Drift {
+    pub(crate) fn from_stored(applied: &Applied, revision: &Snapshot) -> Drift {
         let (_, running) = applied.named_files(&revision.source.id).unwrap_or_default();
         Drift::compare(revision.source.file.clone(), revision.named(), &running.left_out())
     }
 
-    pub(in crate::runtime) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
 
     /// Returns a shell command that brings back the links and the commits of the revision, if any
     /// have changed. It blocks on the file system.
-    pub(in crate::runtime) fn command_to_restore(&self) -> Option<String> {
+    pub(crate) fn command_to_restore(&self) -> Option<String> {
         self.recorded.command_to_restore(&self.tree_file, &self.paths)
     }
 
     /// Returns what to record for a start that has found this difference, if any of it is at a path
     /// that the service `names`. It blocks on the file system.
-    pub(in crate::runtime) fn at_start(
+    pub(crate) fn at_start(
         &self,
         generation: u64,
         names: &dyn Fn(&Path) -> bool,

@@ -7,22 +7,23 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::settings::boot;
+use woodward_model::plan::Plan;
+use woodward_model::safe_path;
+use woodward_model::tree;
+use woodward_model::util::input::hang;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::{list_first, shell_quote};
+
 use super::drift::{Drift, edited_files};
 use super::machine::{Machine, Revision, RevisionLedger, Stage};
 use super::store::Snapshot;
 use super::{Changes, RevisionEntry, Revisions, notice};
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::runtime::recovery::boot::NextStart;
-use crate::safe_path;
-use crate::settings::boot;
-use crate::tree;
-use crate::util::input::hang;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
-use crate::util::values::{list_first, shell_quote};
+use crate::recovery::boot::NextStart;
 
 /// How often the disk is examined at most while it has a failed release.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ const MAX_NAMED: usize = 3;
 pub(super) type FailedReleases = Mutex<BTreeMap<String, FailedRelease>>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct FailedRelease {
+pub struct FailedRelease {
     /// What is on disk, and what the next start would do with it.
     pub cause: String,
     /// The command to run next, and the whole instruction.
@@ -190,7 +191,7 @@ impl Revisions {
 
     /// Returns the failed releases that were on disk when it was last examined.
     #[cfg(feature = "full")]
-    pub(crate) fn failed_releases(&self) -> BTreeMap<String, FailedRelease> {
+    pub fn failed_releases(&self) -> BTreeMap<String, FailedRelease> {
         self.failed_releases.locked().clone()
     }
 }
@@ -205,11 +206,7 @@ impl Changes {
     }
 
     /// Like [`Revisions::list`], with an up-to-date notice about a failed release.
-    pub(crate) async fn list_revisions(
-        &self,
-        tree: &str,
-        number: Option<u64>,
-    ) -> Vec<RevisionEntry> {
+    pub async fn list_revisions(&self, tree: &str, number: Option<u64>) -> Vec<RevisionEntry> {
         let is_known = || self.revisions.failed_releases.locked().contains_key(tree);
         if is_known() {
             self.failed_release(tree, TIMEOUT).await;

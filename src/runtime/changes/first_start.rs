@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_host::record::state::{self, Moment};
+use woodward_host::record::view::State;
+use woodward_model::util::task::spawn;
 
 use super::Changes;
 use super::machine::{Cause, ChangeFault, ChangeInput, ChangeResult, Machine, Subject};
 use super::watch::{interrupted, tree_down};
-use crate::record::state::{self, Moment};
-use crate::record::view::State;
-use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
-use crate::util::task::spawn;
+use crate::verdict::{self, Goal, Judge, Phase, Proof, Retries};
 
 /// How often a tree is judged at most while its root is starting, which thousands of services keep
 /// busy.
@@ -115,7 +115,7 @@ impl Changes {
 
     /// Stores the success of the first starts before a client is notified that all trees are up, so
     /// that its next command finds them live.
-    pub(crate) async fn wait_for_first_revisions(&self) {
+    pub async fn wait_for_first_revisions(&self) {
         let changes = self.clone();
         let stored = spawn(async move {
             let machine = changes.revisions.lock().await;

@@ -5,29 +5,29 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::analysis::condition::Externals;
+use woodward_host::record::format::rfc3339;
+use woodward_model::tree;
+use woodward_model::util::input::{self, hang};
+use woodward_model::util::secrets::hide_value;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
 
 use super::failed_release::FailedRelease;
 use super::machine::{Cause, Machine, Revision, Stage};
 use super::store::{Snapshot, Store, digest_of, revisions_directory};
 use super::{Revisions, report};
-use crate::record::analysis::condition::Externals;
-use crate::record::format::rfc3339;
-use crate::runtime::Handle;
-use crate::runtime::apply::note_on_overdue_steps;
-use crate::runtime::plans::values;
-use crate::runtime::recovery::applied::Applied;
-use crate::tree;
-use crate::util::input::{self, hang};
-use crate::util::secrets::hide_value;
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
+use crate::Handle;
+use crate::apply::note_on_overdue_steps;
+use crate::plans::values;
+use crate::recovery::applied::Applied;
 
 /// How long a query waits for a step that is being stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A revision, as `GET /v1/revisions` returns it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RevisionEntry {
+pub struct RevisionEntry {
     pub tree: String,
     pub number: u64,
     /// A digest of the files and variables. It is empty if the files were invalid.
@@ -35,14 +35,14 @@ pub(crate) struct RevisionEntry {
     /// For the revision in effect, a digest without the files that may differ between the nodes of
     /// a failover group.
     #[serde(default)]
-    pub shared_digest: Option<String>,
+    pub(crate) shared_digest: Option<String>,
     /// The Git commit that was checked out when its named files were read, if there was exactly
     /// one.
     #[serde(default)]
     pub commit: Option<String>,
     pub state: Stage,
-    pub cause: Cause,
-    pub rollback_to: Option<u64>,
+    pub(crate) cause: Cause,
+    pub(crate) rollback_to: Option<u64>,
     pub by: String,
     pub message: Option<String>,
     pub at: String,
@@ -56,7 +56,7 @@ pub(crate) struct RevisionEntry {
     pub code: Option<u8>,
     pub rolled_back_by: Option<u64>,
     /// The revision that undoes this one. It is `None` if the tree did not run before.
-    pub fallback: Option<u64>,
+    pub(crate) fallback: Option<u64>,
     /// Whether its services have run, even if they failed at first.
     #[serde(default)]
     pub served: bool,
@@ -65,7 +65,7 @@ pub(crate) struct RevisionEntry {
     pub crash_loop: Option<String>,
     /// Whether a plain rollback would change the tree to this revision.
     #[serde(default)]
-    pub rollback_target: bool,
+    pub(crate) rollback_target: bool,
     pub rollout: Option<String>,
     /// For the revision in effect, what would be lost or different after a reboot.
     pub notices: Vec<String>,
@@ -75,7 +75,7 @@ pub(crate) struct RevisionEntry {
 
 /// A variable, file or key that differs between two revisions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Difference {
+pub struct Difference {
     /// The path of a service or supervisor. It is that of the tree for variables and files.
     pub path: String,
     pub key: String,
@@ -162,7 +162,7 @@ fn compare(
 
 /// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in
 /// effect, because no daemon runs these trees.
-pub(crate) fn stored_revisions(
+pub fn stored_revisions(
     state: &Path,
     only: Option<&str>,
     number: Option<u64>,
@@ -195,7 +195,7 @@ pub(crate) fn stored_revisions(
 
 impl Revisions {
     /// Adds the tree file and the revision in effect to the status rows of the roots.
-    pub(in crate::runtime) fn add_to_status(&self, extras: &mut Externals) {
+    pub(crate) fn add_to_status(&self, extras: &mut Externals) {
         for source in self.applied.load().sources() {
             let extra = extras.entry(source.id.clone()).or_default();
             extra.tree_file = Some(source.file.display().to_string());

@@ -11,24 +11,71 @@
 //! | [`Progress`] | Owns what is not stored: the requests, their followers and what they wait for. |
 //! | [`Applier`] | Reads, prepares and switches the trees of one change. |
 //! | [`Following`] | Delivers the updates of one change to its client. |
+//!
+//! # The path of an apply
+//!
+//! The control socket, SIGHUP and the library all submit a *change* to one pure state machine
+//! (`runtime/changes/machine`), and then only follow it. The machine gives one change at a time its
+//! turn for steps 1 to 4. After each step, the machine is stored in the run state and the tree's
+//! revisions in the state directory (`runtime/changes/store.rs`). Only then does the daemon act or
+//! report.
+//!
+//! 1. **Check.** The daemon reads and validates the files as its own user, with the environment
+//!    that it was started with (`runtime/apply/batch.rs`, `proposal.rs`). A rollback or an undo
+//!    reads the stored files of a revision instead (`going_back.rs`), and is refused unless the
+//!    named files are those of that revision (`exact.rs`). A change that would break the next start
+//!    is refused (`next_start.rs`). `--dry-run` ends here without entering the machine, and prints
+//!    a digest (`runtime/apply/digest.rs`), which `--expect` checks now and again in step 4.
+//! 2. **Number.** For each tree, the machine creates a revision, joins the same one if it is
+//!    already under way, or finds that nothing changes.
+//! 3. **Prepare.** The `before_apply` commands and the one-shots with `apply_first` run
+//!    (`runtime/apply/apply_first.rs`). If one fails, or the daemon dies, the revision is refused
+//!    and no service has changed. The named files are read again after each one-shot
+//!    (`step_output.rs`). Going back skips these one-shots and names them (`skipped_steps.rs`). An
+//!    apply repeats those that a refused apply has run (`stale_steps.rs`). The revision is also
+//!    refused if a service that would restart, or its migration, lacks its program or image
+//!    (`missing_programs.rs`).
+//! 4. **Switch.** The dispatcher (`runtime/dispatcher/apply.rs`) has the engine compare the two
+//!    trees (`engine/changes/difference.rs`), and saves a copy of the files in the run state before
+//!    any start (`runtime/recovery/applied.rs`). A revision that was still waiting is now
+//!    superseded.
+//! 5. The engine stops and starts the children (`engine/changes/apply.rs`), and a pool one instance
+//!    at a time (`rolling_restart.rs`). A slow stop holds back only the related starts
+//!    (`early_starts.rs`, `second_tries.rs`). `order` keeps the order of the tree across
+//!    supervisors, and tells a dry run who waits for whom.
+//! 6. **Watch.** `runtime/changes/watch.rs` gives the forecast to a judge, and waits until the
+//!    revision is live or has failed. If a follower has ordered `--rollback`, the machine queues
+//!    the way back ahead of all other changes.
+//!
+//! After that, `runtime/changes/served.rs` follows the services until they have run steadily, so
+//! that a rollback can pass over a revision that went into a crash loop.
+//! `runtime/changes/failed_release.rs` watches the disk while it has a release that was refused or
+//! rolled back. `runtime/dispatcher/started_files.rs` records the services that were started from
+//! other named files than their revision's, and keeps a rolling restart halted after such a retry.
+//! These two, rollbacks and the notes of `status` all learn from `runtime/changes/drift.rs` how the
+//! disk differs from a revision.
+//!
+//! A new daemon runs the saved copy, and tells the machine which configuration that is. The machine
+//! resumes the revision that it names, with its timeout and rollback. A configuration that it does
+//! not know, because of a cold start or an earlier release, becomes a new revision.
 
-pub(crate) mod changed_code;
+pub mod changed_code;
 mod deferral;
-pub(in crate::runtime) mod drift;
+pub(crate) mod drift;
 mod failed_release;
 mod first_start;
 mod following;
 mod list;
-pub(crate) mod machine;
-pub(in crate::runtime) mod moved_images;
+pub mod machine;
+pub(crate) mod moved_images;
 mod new_code;
 mod next_start;
 #[cfg(feature = "full")]
-pub(crate) mod release;
+pub mod release;
 mod report;
 mod revisions;
 mod served;
-pub(crate) mod store;
+pub mod store;
 mod watch;
 
 use std::collections::HashMap;
@@ -37,31 +84,31 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
+use woodward_host::os::{Os, clock};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::{self, Notice};
+use woodward_host::record::format::span;
+use woodward_model::tree::syntax::head::literal_tree_id;
+use woodward_model::util::input::hang;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::apply::{
     Applier, Batch, Operation, Refused, Reload, apply_first, note_on_overdue_steps,
 };
 use super::{Handle, Who};
-use crate::os::{Os, clock};
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{self, Notice};
-use crate::record::format::span;
-use crate::tree::syntax::head::literal_tree_id;
-use crate::util::input::hang;
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 pub(crate) use deferral::SavedChange;
-pub(crate) use following::{Following, Update};
-pub(crate) use list::{RevisionEntry, stored_revisions};
+pub use following::{Following, Update};
+pub use list::{RevisionEntry, stored_revisions};
 use machine::{
     Cause, Change, ChangeFault, ChangeInput, Configuration, Effect, Machine, Order, Origin, Phase,
     Role, Subject, Undo,
 };
-pub(crate) use report::Outcome;
+pub use report::Outcome;
 pub(crate) use revisions::Revisions;
 use store::Snapshot;
-pub(crate) use store::stored_users;
+pub use store::stored_users;
 use watch::Watch;
 
 /// The least time that a new daemon has to look at a change whose timeout expired while no daemon
@@ -70,14 +117,14 @@ const GRACE_AFTER_RESTART: u64 = 3000;
 
 /// Which values of environment files and secret variables a rollback uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Environment {
+pub enum Environment {
     Stored,
     Current,
 }
 
 /// The options of a request.
 #[derive(Clone, Default)]
-pub(crate) struct Terms {
+pub struct Terms {
     pub who: Who,
     /// Only report what would happen.
     pub dry: bool,
@@ -181,7 +228,7 @@ impl Progress {
 }
 
 /// Returns an event for the client of a change.
-pub(crate) fn notice(tree: &str, text: String) -> FactLine {
+pub fn notice(tree: &str, text: String) -> FactLine {
     let notice = Notice { notice: true, ..Notice::default() };
     let event = typed::EventData::Revision { revision: None, state: None, digest: None, notice };
 
@@ -190,8 +237,8 @@ pub(crate) fn notice(tree: &str, text: String) -> FactLine {
 
 /// Reads the first line of the input as each of the stored files, and the rest as events for the
 /// machine.
-#[cfg(any(test, fuzzing))]
-pub(crate) fn fuzz(data: &[u8]) {
+#[cfg(any(test, feature = "testing"))]
+pub fn fuzz(data: &[u8]) {
     let (json, script) =
         data.split_at(data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len()));
     store::fuzz::snapshot(json);
@@ -200,7 +247,7 @@ pub(crate) fn fuzz(data: &[u8]) {
 
 /// Accepts changes of the configuration, and carries out what the machine decides about them.
 #[derive(Clone)]
-pub(crate) struct Changes {
+pub struct Changes {
     runtime: Handle,
     revisions: Arc<Revisions>,
     progress: Arc<Progress>,
@@ -208,7 +255,7 @@ pub(crate) struct Changes {
 
 impl Handle {
     /// Returns the interface through which every apply, rollback and removal is submitted.
-    pub(crate) fn changes(&self) -> Changes {
+    pub fn changes(&self) -> Changes {
         Changes {
             runtime: self.clone(),
             revisions: self.revisions.clone(),
@@ -217,14 +264,14 @@ impl Handle {
     }
 
     /// Returns the revisions of all trees.
-    pub(crate) fn revisions(&self) -> &Revisions {
+    pub fn revisions(&self) -> &Revisions {
         &self.revisions
     }
 }
 
 impl Changes {
     /// Submits a change. It is carried out whether or not anything follows it.
-    pub(crate) fn submit(&self, operation: Operation, terms: Terms) -> Following {
+    pub fn submit(&self, operation: Operation, terms: Terms) -> Following {
         let (follower, following) = Following::new();
         let changes = self.clone();
         spawn(async move {
@@ -349,7 +396,7 @@ impl Changes {
 
     /// Waits until the next apply or dry run has been read and handed to the engine, which takes a
     /// lot of memory for large trees.
-    pub(crate) async fn wait_for_next_apply(&self) {
+    pub async fn wait_for_next_apply(&self) {
         self.progress.apply_finished.notified().await;
     }
 
@@ -391,7 +438,7 @@ impl Changes {
 
     /// Records that an apply of `file` was refused, so that a rollback after it undoes no earlier
     /// deploy. If the file does not show which tree was meant, that applies to all of them.
-    pub(crate) async fn note_refused_apply(&self, file: Option<PathBuf>) {
+    pub async fn note_refused_apply(&self, file: Option<PathBuf>) {
         let applied = self.runtime.applied.load_full();
         let meant =
             match applied.sources().iter().find(|source| Some(&source.file) == file.as_ref()) {
@@ -767,7 +814,7 @@ impl Changes {
 
     /// Saves variables if every tree has succeeded, so that a bad value does not outlast a reboot.
     #[cfg(feature = "full")]
-    pub(crate) async fn save_after_success(
+    pub async fn save_after_success(
         &self,
         vars: &[(String, String)],
         who: &Who,

@@ -12,21 +12,21 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use woodward_engine::spec::Kind;
-
-use super::changed_code::ChangedCode;
-use crate::os::Program;
-use crate::plan::container::{
+use woodward_host::os::Program;
+use woodward_host::record::format::is_within;
+use woodward_host::record::view::State;
+use woodward_model::plan::container::{
     CONTENTS_LABEL, Engine, IMAGE_CONTENTS, IMAGE_LABEL, Root, contents_digest,
 };
-use crate::plan::outline;
-use crate::record::format::is_within;
-use crate::record::view::State;
-use crate::runtime::apply::start_order::started_before;
-use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::runtime::{Handle, command};
-use crate::util::secrets::hide;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use woodward_model::plan::outline;
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+
+use super::changed_code::ChangedCode;
+use crate::apply::start_order::started_before;
+use crate::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::{Handle, command};
 
 /// How long an apply waits for a comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ type Images = BTreeMap<String, Option<(String, String)>>;
 
 /// The result of the latest comparison.
 #[derive(Default)]
-pub(in crate::runtime) struct MovedImages {
+pub(crate) struct MovedImages {
     moved: Mutex<Vec<RunningContainer>>,
     is_watching: AtomicBool,
     wanted: Notify,

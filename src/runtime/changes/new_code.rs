@@ -1,9 +1,10 @@
 //! Notices that the files which a tree's services name are no longer those of its revision.
 
-use crate::runtime::Handle;
-use crate::runtime::plans::running_plan::WorkerRef;
-use crate::tree::named_files::ChangedPath;
-use crate::util::values::shell_quote;
+use woodward_model::tree::named_files::ChangedPath;
+use woodward_model::util::values::shell_quote;
+
+use crate::Handle;
+use crate::plans::running_plan::WorkerRef;
 
 /// Returns whether a child is a one-shot that runs when its files change.
 fn is_step(worker: &WorkerRef) -> bool {

@@ -6,18 +6,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use woodward_host::settings::boot;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::input::hang;
+use woodward_model::util::secrets::{HIDDEN, hide_value};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::shell_quote;
+
 use super::Revisions;
 use super::drift::edited_files;
 use super::machine::Stage;
 use super::store::Snapshot;
-use crate::runtime::recovery::applied::Applied;
-use crate::runtime::recovery::boot::NextStart;
-use crate::settings::boot;
-use crate::tree::{self, Options};
-use crate::util::input::hang;
-use crate::util::secrets::{HIDDEN, hide_value};
-use crate::util::sort::CollectMap;
-use crate::util::values::shell_quote;
+use crate::recovery::applied::Applied;
+use crate::recovery::boot::NextStart;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +91,7 @@ impl Revisions {
             let installed = command.directory.clone().or_else(boot::directory);
             let entry = installed.and_then(|directory| find_in(boot::entries(&directory)));
             if let Some(entry) =
-                entry.filter(|entry| !crate::tree::syntax::head::is_disabled(entry))
+                entry.filter(|entry| !woodward_model::tree::syntax::head::is_disabled(entry))
             {
                 return Some(format!(
                     "the next boot will start {tree} again from {}; to prevent that, run woodward disable {tree}",

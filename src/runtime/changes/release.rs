@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use woodward_engine::cluster::release::Release;
+use woodward_model::util::values::fnv1a;
 
 use super::machine::{Cause, Revision, RevisionLedger};
-use crate::runtime::Handle;
-use crate::runtime::recovery::applied::Applied;
-use crate::util::values::fnv1a;
+use crate::Handle;
+use crate::recovery::applied::Applied;
 
 /// The author of the revision that gives a starting group its saved variables.
-pub(in crate::runtime) const BY_THE_CLUSTER: &str = "the cluster";
+pub(crate) const BY_THE_CLUSTER: &str = "the cluster";
 
 /// Computes releases, and keeps the digests of the files until the next change.
 #[derive(Default)]
-pub(crate) struct Releases {
+pub struct Releases {
     applied: Weak<Applied>,
     files: HashMap<String, u64>,
 }
 
 impl Releases {
     /// Returns the release of `tree` on this node, whose name is `node`.
-    pub(crate) fn of(&mut self, handle: &Handle, tree: &str, node: &str) -> Option<Release> {
+    pub fn of(&mut self, handle: &Handle, tree: &str, node: &str) -> Option<Release> {
         let applied = handle.applied.load_full();
         if !self.applied.ptr_eq(&Arc::downgrade(&applied)) {
             *self = Releases { applied: Arc::downgrade(&applied), files: HashMap::new() };
@@ -54,7 +54,7 @@ impl Releases {
 }
 
 /// The configuration of a tree that is in effect on this node, and the outcome of its deploy.
-pub(crate) struct Deployment {
+pub struct Deployment {
     /// It differs for other files or variables.
     pub identity: String,
     pub is_under_way: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    pub(crate) fn of(handle: &Handle, tree: &str) -> Option<Deployment> {
+    pub fn of(handle: &Handle, tree: &str) -> Option<Deployment> {
         let stored = handle.revisions.stored();
         let ledger = stored.ledgers.get(tree)?;
         let current = ledger.current()?;

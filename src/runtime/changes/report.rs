@@ -1,15 +1,16 @@
 //! Puts the outcomes of changes into words.
 
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::{EventData, Marks, Notice};
+use woodward_model::util::report::{Code, Failure};
+
 use super::Changes;
 use super::machine::{Cause, Change, ChangeFault, Machine, Part, Revision, Role, Stage};
 use super::store::digest_of;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{EventData, Marks, Notice};
-use crate::util::report::{Code, Failure};
 
 /// The outcome of a change for one tree.
-pub(crate) struct Outcome {
+pub struct Outcome {
     pub tree: String,
     /// The revision that the change has created or joined.
     pub revision: Option<u64>,

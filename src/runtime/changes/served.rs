@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{ChildState, Moment, STEADY_AFTER};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::task::spawn;
 
 use super::Changes;
 use super::machine::{Cause, ChangeFault, ChangeInput, Machine, Revision, RevisionLedger, Stage};
-use crate::record::format::is_within;
-use crate::record::state::{ChildState, Moment, STEADY_AFTER};
-use crate::record::view::{Kind, State};
-use crate::runtime::verdict::{Proof, is_up};
-use crate::util::task::spawn;
+use crate::verdict::{Proof, is_up};
 
 /// How long the services of a failed revision must keep running before it counts as having served.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@
 //! names is never deleted from the state directory, so the files of revisions outlast a damaged
 //! index.
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzz;
 mod snapshot;
 
@@ -23,35 +23,35 @@ use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::WorkerPlan;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::atomic_file::{self, PRIVATE};
+#[cfg(feature = "full")]
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input::{self, READ_TIMEOUT, hang};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::values::encoding::from_path;
+#[cfg(feature = "full")]
+use woodward_model::util::values::encoding::to_path;
 
 use super::machine::{Machine, RevisionLedger};
-use crate::plan::WorkerPlan;
-use crate::runtime::durable::{self, Content, Data, Durable};
+use crate::durable::{self, Content, Data, Durable};
 #[cfg(feature = "full")]
-use crate::runtime::recovery::applied::Source;
-use crate::runtime::saved::Saved;
-use crate::tree::{self, Files, Options};
-use crate::util::atomic_file::{self, PRIVATE};
-#[cfg(feature = "full")]
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input::{self, READ_TIMEOUT, hang};
-use crate::util::report::print_stderr;
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
-use crate::util::values::encoding::from_path;
-#[cfg(feature = "full")]
-use crate::util::values::encoding::to_path;
-pub(in crate::runtime) use snapshot::{Snapshot, digest_of, format_vars};
+use crate::recovery::applied::Source;
+use crate::saved::Saved;
+pub(crate) use snapshot::{Snapshot, digest_of, format_vars};
 
 const MACHINE: &str = "changes.json";
 const INDEX: &str = "index.json";
 const IN_RUN: &str = "revisions";
 /// The directory of the revisions, beside the histories in the state directory.
-pub(crate) const IN_STATE: &str = ".revisions";
+pub const IN_STATE: &str = ".revisions";
 
 /// The directories in which revisions are stored. It is cheap to clone.
 #[derive(Clone, Default)]
-pub(in crate::runtime) struct Store {
+pub(crate) struct Store {
     run: Option<PathBuf>,
     state: Option<PathBuf>,
     /// The path of the subtree that runs on its own, which must not share the revisions of its
@@ -77,16 +77,16 @@ struct RunFile<M> {
 
 /// The variables and tree files of a revision.
 #[cfg(feature = "full")]
-pub(crate) struct StoredFiles {
+pub struct StoredFiles {
     pub source: Source,
     pub files: BTreeMap<PathBuf, Vec<u8>>,
-    pub named: crate::tree::named_files::Recorded,
+    pub named: woodward_model::tree::named_files::Recorded,
 }
 
 /// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable
 /// ones are left out.
 #[cfg(feature = "full")]
-pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles> {
+pub fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles> {
     let Ok(RunFile { machine, state }) = read_json::<RunFile<Machine>>(&run.join(MACHINE)) else {
         return BTreeMap::new();
     };
@@ -109,7 +109,7 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
 /// Returns the number of the last rollback of a tree that has taken effect, from outside its
 /// daemon.
 #[cfg(feature = "full")]
-pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
+pub fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
     let machine = read_json::<RunFile<Machine>>(&run.join(MACHINE)).ok()?.machine;
     let mut revisions = machine.ledgers.get(tree)?.before(u64::MAX);
     revisions.find(|it| it.configuration.source.is_some()).map(|it| it.number)
@@ -118,7 +118,7 @@ pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
 /// Returns one service for each user of the last stored revision of a tree that is not running. It
 /// is found by its `file` as well, because a service that has changed that can also have changed
 /// the ID. It blocks on the file system.
-pub(crate) fn stored_users(saved: &Saved, file: &Path, id: &str) -> Vec<WorkerPlan> {
+pub fn stored_users(saved: &Saved, file: &Path, id: &str) -> Vec<WorkerPlan> {
     let Some(state) = saved.state_directory() else { return Vec::new() };
     let last_snapshot = |directory: &PathBuf| -> Option<Snapshot> {
         let ledger: RevisionLedger = read_json(&directory.join(INDEX)).ok()?;
@@ -141,12 +141,12 @@ pub(crate) fn stored_users(saved: &Saved, file: &Path, id: &str) -> Vec<WorkerPl
 }
 
 /// Returns the directory in which the revisions of a tree or subtree are stored for the next boot.
-pub(crate) fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
+pub fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
     state.join(IN_STATE).join(directory_name(tree))
 }
 
 /// Removes the secrets from the revisions in a run state.
-pub(in crate::runtime) fn erase_secrets(run: &Path) -> io::Result<()> {
+pub(crate) fn erase_secrets(run: &Path) -> io::Result<()> {
     let entries = |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten();
     let files: Vec<_> = entries(run.join(IN_RUN)).flat_map(|tree| entries(tree.path())).collect();
 
@@ -264,11 +264,7 @@ impl Store {
     }
 
     /// Reads the files of a revision. It blocks on the file system.
-    pub(in crate::runtime) fn read_snapshot(
-        &self,
-        tree: &str,
-        identity: &str,
-    ) -> io::Result<Snapshot> {
+    pub(crate) fn read_snapshot(&self, tree: &str, identity: &str) -> io::Result<Snapshot> {
         if let Some(snapshot) = self.in_memory.locked().get(identity) {
             return Ok(snapshot.clone());
         }

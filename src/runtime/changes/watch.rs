@@ -5,20 +5,20 @@ use std::collections::HashSet;
 use tokio::sync::oneshot;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
+use woodward_host::record::Line;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::machine::{Cause, ChangeFault, ChangeInput, ChangeResult, Machine, Subject};
 use super::{Changes, Update};
-use crate::record::Line;
-use crate::record::events::kinds::EventKind;
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::runtime::apply::{Forecast, Reload, What};
-use crate::runtime::verdict::waiting::describe;
-use crate::runtime::verdict::{
+use crate::apply::{Forecast, Reload, What};
+use crate::verdict::waiting::describe;
+use crate::verdict::{
     self, Announcer, GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, is_below_any,
 };
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// How many lines of output a failed start is reported with.
 const LAST_LINES: usize = 10;
@@ -336,7 +336,7 @@ impl Changes {
         self.runtime.record.read_out(&path).await;
         let mut lines = self.runtime.record.lines(&path, usize::MAX);
         lines.retain(|line| line.generation == generation);
-        crate::record::masked_excerpt(
+        woodward_host::record::masked_excerpt(
             &lines,
             LAST_LINES,
             self.runtime.plan_excerpt(&path[0]).as_deref(),

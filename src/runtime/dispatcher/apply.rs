@@ -10,6 +10,10 @@ use woodward_engine::forecast::Stranding;
 use woodward_engine::trial::Trial;
 use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
+use woodward_host::record::format::is_within;
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::diff::{self, Change, Effect};
+use woodward_model::plan::{Plan, WorkerPlan, instantiate, outline};
 
 use super::super::Who;
 use super::super::apply::{
@@ -18,15 +22,11 @@ use super::super::apply::{
 };
 use super::super::changes::machine::Revision;
 use super::{Dispatcher, ReplyChannel, ShutdownState};
-use crate::plan::ChildPath;
-use crate::plan::diff::{self, Change, Effect};
-use crate::plan::{Plan, WorkerPlan, instantiate, outline};
-use crate::record::format::is_within;
-use crate::runtime::hosts::groups::GroupEvent;
-use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::runtime::plans::set::LimitChange;
-use crate::runtime::plans::table::KeyedPlan;
-use crate::runtime::recovery::applied::{Applied, Source};
+use crate::hosts::groups::GroupEvent;
+use crate::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::plans::set::LimitChange;
+use crate::plans::table::KeyedPlan;
+use crate::recovery::applied::{Applied, Source};
 
 /// A running instance of a template, with its plan under the new template.
 pub(super) struct ReplannedInstance {
@@ -199,7 +199,7 @@ impl Dispatcher {
         let early: Vec<String> = early.map(|worker| worker.path.clone()).collect();
         let id = &*plan.tree.id;
         let Some(Stranding { service, oneshot, blocker }) =
-            self.engine.foresee_stranding(crate::os::clock::now(), id, apply, &early)
+            self.engine.foresee_stranding(woodward_host::os::clock::now(), id, apply, &early)
         else {
             return Ok(());
         };
@@ -393,7 +393,7 @@ impl Dispatcher {
         let plans =
             planned.and_then(|planned| self.table.worker(key).zip(self.table.worker(planned)));
         if plans.is_some_and(|(its, now)| {
-            !crate::plan::diff::is_same(&its.plan.to_plan(), &now.plan.to_plan())
+            !woodward_model::plan::diff::is_same(&its.plan.to_plan(), &now.plan.to_plan())
         }) {
             let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.mark_outdated(&path, generation.0);

@@ -10,16 +10,16 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::Status;
 use woodward_engine::trial::Trial;
 use woodward_engine::{Exit, Gen, Incident};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::WorkerPlan;
 
 use super::super::Who;
 use super::super::apply::{Forecast, Refused, digest};
 use super::super::worker::{Child, WorkerEvent, WorkerState};
 use super::inbox::ApplyStep;
 use super::{Dispatcher, ShutdownState};
-use crate::os::clock;
-use crate::plan::WorkerPlan;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
 
 /// A one-shot that runs first, and where its result goes.
 pub(super) type RunsFirst = (Gen, oneshot::Sender<Result<Exit, String>>);
@@ -67,7 +67,9 @@ impl Dispatcher {
                     .filter(|row| self.engine.is_unfinished(row.path));
                 let paths = rows.map(|row| self.engine.path(row.path));
                 let _ = answer.send(
-                    paths.filter(|path| crate::record::format::is_within(path, &tree)).collect(),
+                    paths
+                        .filter(|path| woodward_host::record::format::is_within(path, &tree))
+                        .collect(),
                 );
             }
         }

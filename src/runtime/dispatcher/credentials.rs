@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 
+use woodward_model::plan::{ChildPath, Plan, WorkerPlan, instantiate};
+
 use super::Dispatcher;
-use crate::plan::{ChildPath, Plan, WorkerPlan, instantiate};
-use crate::runtime::apply::InstalledCredentials;
+use crate::apply::InstalledCredentials;
 
 impl Dispatcher {
     /// Returns the credentials of the running services that have the same sources in `plan`. The

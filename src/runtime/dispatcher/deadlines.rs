@@ -4,9 +4,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use woodward_engine::Time;
-
-use crate::os::{Os, clock};
-use crate::util::sync::Locked;
+use woodward_host::os::{Os, clock};
+use woodward_model::util::sync::Locked;
 
 /// The keeper is never given an earlier deadline than this, so that frequent deadlines rarely wake
 /// it.
@@ -14,7 +13,7 @@ const LEAST_NOTICE: Duration = Duration::from_secs(5);
 
 /// The deadlines of the daemon's tasks. The keeper knows only the earliest one.
 #[derive(Default)]
-pub(in crate::runtime) struct Deadlines(Mutex<Pending>);
+pub(crate) struct Deadlines(Mutex<Pending>);
 
 #[derive(Default)]
 struct Pending {
@@ -26,7 +25,7 @@ struct Pending {
 
 impl Deadlines {
     /// Sets when the dispatcher next has to act.
-    pub(in crate::runtime) fn set_supervision(&self, next: Option<Time>, os: &Os) {
+    pub(crate) fn set_supervision(&self, next: Option<Time>, os: &Os) {
         let mut pending = self.0.locked();
         pending.supervision = next;
         pending.announce(os);
@@ -34,9 +33,9 @@ impl Deadlines {
 }
 
 #[cfg(feature = "full")]
-impl crate::runtime::Handle {
+impl crate::Handle {
     /// Sets how soon the monitor of problems and alerts next has to act.
-    pub(crate) fn announce_survey(&self, within: Option<Duration>) {
+    pub fn announce_survey(&self, within: Option<Duration>) {
         let mut pending = self.deadlines.0.locked();
         pending.survey = within.map(|within| clock::now() + within);
         pending.announce(&self.os);

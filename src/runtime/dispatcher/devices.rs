@@ -5,14 +5,14 @@
 //! log, so a new daemon notices a replug that it missed.
 
 use woodward_engine::Gen;
+use woodward_host::record::events::external::STATE_UNKNOWN;
+use woodward_model::util::values::encoding;
 
 use super::Dispatcher;
-use crate::record::events::external::STATE_UNKNOWN;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::probes::health::OwnedTask;
-use crate::runtime::probes::readiness::device::{self, DeviceEvent};
-use crate::runtime::worker::WorkerEvent;
-use crate::util::values::encoding;
+use crate::dispatcher::inbox::Input;
+use crate::probes::health::OwnedTask;
+use crate::probes::readiness::device::{self, DeviceEvent};
+use crate::worker::WorkerEvent;
 
 impl Dispatcher {
     /// Starts watching the device of a generation, if it stands for one.

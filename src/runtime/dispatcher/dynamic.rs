@@ -11,15 +11,15 @@ use tokio::sync::watch;
 use woodward_engine::spec::Restart;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb};
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::plan::instantiate;
+use woodward_model::util::sort::StableSort;
 
 use super::{Dispatcher, ReplyChannel};
-use crate::plan::instantiate;
-use crate::record::events::fact::FactLine;
-use crate::runtime::InstanceError;
-use crate::runtime::embedding::branch::Definition;
-use crate::runtime::embedding::dynamic::{Addition, FinalRun, NewChild, Progress};
-use crate::runtime::status::annotations::Annotations;
-use crate::util::sort::StableSort;
+use crate::InstanceError;
+use crate::embedding::branch::Definition;
+use crate::embedding::dynamic::{Addition, FinalRun, NewChild, Progress};
+use crate::status::annotations::Annotations;
 
 #[derive(Default)]
 pub(super) struct DynamicChildren {

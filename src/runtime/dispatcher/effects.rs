@@ -4,10 +4,10 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Event, Output, PathId};
+use woodward_host::os::clock;
 
 use super::gates::Ending;
 use super::{Dispatcher, ShutdownState};
-use crate::os::clock;
 
 impl Dispatcher {
     /// Hands an input to the engine and queues the resulting effects.

@@ -5,18 +5,18 @@
 use std::time::Duration;
 
 use woodward_engine::{Fact, Gen, Incident, Time, What};
+use woodward_host::os::clock;
+use woodward_host::os::process::core_dump;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::span;
+use woodward_model::util::secrets::collection::hide_output;
+use woodward_model::util::secrets::hide;
+use woodward_model::util::task::spawn;
 
 use super::Dispatcher;
 use super::gates::{Ending, Gate, KILL_TIME};
 use super::reporting::secrets;
-use crate::os::clock;
-use crate::os::process::core_dump;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::record::format::span;
-use crate::util::secrets::collection::hide_output;
-use crate::util::secrets::hide;
-use crate::util::task::spawn;
 
 /// The progress of a generation's `before_kill` hook, which runs at most once.
 #[derive(Default)]

@@ -16,22 +16,22 @@ use woodward_engine::adopt::{Found, FoundState, SavedPath, SavedState};
 use woodward_engine::spec::Strategy;
 use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, Incident, PathId, Time, Verb};
+use woodward_host::os::clock;
+use woodward_host::record::events::external::{self, Change, Link, STATE_UNKNOWN};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed;
+use woodward_host::record::format::{is_within, parent, span};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::CollectMap;
 
 use super::Dispatcher;
 use super::providing::Providing;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::external::{self, Change, Link, STATE_UNKNOWN};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed;
-use crate::record::format::{is_within, parent, span};
-use crate::runtime::hosts::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
-use crate::runtime::hosts::stop_order::Dependent;
-use crate::runtime::plans::running_plan::RunningPlan;
-use crate::runtime::recovery::state_log::ProviderLife;
-use crate::runtime::worker::WorkerState;
-use crate::util::sort::CollectMap;
+use crate::hosts::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
+use crate::hosts::stop_order::Dependent;
+use crate::plans::running_plan::RunningPlan;
+use crate::recovery::state_log::ProviderLife;
+use crate::worker::WorkerState;
 
 /// The longest text from another host that is shown, in characters. Causes grow with each host that
 /// they cross.

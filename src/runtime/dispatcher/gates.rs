@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
 
 use super::Dispatcher;
-use crate::os::clock;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
 pub(super) const KILL_TIME: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The dispatcher's handling of failover groups. See [`crate::runtime::hosts::groups`].
+//! The dispatcher's handling of failover groups. See [`crate::hosts::groups`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use tokio::sync::oneshot;
 use woodward_engine::effect::{ErrorKind, TreeEnd};
 use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, Input, PathId, Reply, Verb, What};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::{is_within, leaf};
+use woodward_model::plan::ChildPath;
 
 use super::{Dispatcher, ShutdownState};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::{is_within, leaf};
-use crate::runtime::Who;
-use crate::runtime::hosts::groups::GroupEvent;
+use crate::Who;
+use crate::hosts::groups::GroupEvent;
 
 /// The failover groups that are active on this node, by name.
 #[derive(Default)]

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Engine, PathId, Time, Verb};
+use woodward_host::os::clock;
 
 use super::inbox::Input;
-use crate::os::clock;
-use crate::runtime::Handle;
+use crate::Handle;
 
 /// A query does without its forecast after this time, so that it is answered even if the dispatcher
 /// hangs.
@@ -16,7 +16,7 @@ const FORECAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`woodward_engine::Impact`] that stays valid outside the dispatcher's turn.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Impact {
+pub struct Impact {
     pub starts: Vec<String>,
     pub stops: Vec<String>,
     pub stays_up: Vec<String>,
@@ -26,7 +26,7 @@ pub(crate) struct Impact {
 }
 
 impl Impact {
-    pub(in crate::runtime) fn of(engine: &Engine, path: &str, verb: &Verb) -> Impact {
+    pub(crate) fn of(engine: &Engine, path: &str, verb: &Verb) -> Impact {
         let Some(id) = engine.find(path) else { return Impact::default() };
         let impact = engine.impact(id, verb);
         let refusal = if let Verb::Restart { only } = verb {
@@ -49,7 +49,7 @@ impl Impact {
 impl Handle {
     /// Calls `play` with a copy of the engine, the time and the ID of `path`. The dispatcher only
     /// makes the copy, so a long forecast delays no restart.
-    pub(crate) async fn forecast<T: Send + 'static>(
+    pub async fn forecast<T: Send + 'static>(
         &self,
         path: &str,
         play: impl FnOnce(&Engine, Time, PathId) -> Option<T> + Send + 'static,
@@ -74,7 +74,7 @@ impl Handle {
     }
 
     /// Returns what `verb` would do now to the siblings and the children of `path`.
-    pub(crate) async fn impact(&self, path: &str, verb: Verb) -> Impact {
+    pub async fn impact(&self, path: &str, verb: Verb) -> Impact {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::Impact { path: path.into(), verb, answer });
 

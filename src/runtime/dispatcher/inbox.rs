@@ -13,31 +13,31 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use ractor::ActorRef;
 use tokio::sync::oneshot;
 use woodward_engine::{Exit, Gen, Reply, Verb};
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::plan::{Plan, WorkerPlan};
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::sync::Locked;
 
-use crate::plan::{Plan, WorkerPlan};
-use crate::record::events::fact::FactLine;
-use crate::runtime::apply::{ApplyResponse, Forecast, InstalledCredentials, Proposal, Refused};
-use crate::runtime::embedding::dynamic::Addition;
-use crate::runtime::recovery::applied::OtherFiles;
-use crate::runtime::worker::WorkerEvent;
-use crate::runtime::{ServiceAction, ServiceActionError, Who};
-use crate::util::input::hang::Task;
-use crate::util::sync::Locked;
+use crate::apply::{ApplyResponse, Forecast, InstalledCredentials, Proposal, Refused};
+use crate::embedding::dynamic::Addition;
+use crate::recovery::applied::OtherFiles;
+use crate::worker::WorkerEvent;
+use crate::{ServiceAction, ServiceActionError, Who};
 
 /// The message that makes the dispatcher run a turn. The unit type is a ractor message with and
 /// without ractor's `cluster` feature, which an embedding program may turn on.
-pub(in crate::runtime) type Turn = ();
+pub(crate) type Turn = ();
 
 /// An input to the dispatcher.
-pub(in crate::runtime) enum Input {
+pub(crate) enum Input {
     /// A request for the engine.
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
     /// A question about the children that a request would affect.
-    Impact { path: Box<str>, verb: Verb, answer: oneshot::Sender<crate::runtime::Impact> },
+    Impact { path: Box<str>, verb: Verb, answer: oneshot::Sender<crate::Impact> },
     /// A question about the busy services that an operation would wait for.
     PreviewWait(
-        Box<crate::runtime::probes::busy::Interruption>,
-        oneshot::Sender<crate::runtime::probes::busy::WaitPreview>,
+        Box<crate::probes::busy::Interruption>,
+        oneshot::Sender<crate::probes::busy::WaitPreview>,
     ),
     /// Asks for a copy of the engine, on which a forecast is played.
     CopyEngine(oneshot::Sender<Box<woodward_engine::Engine>>),
@@ -57,7 +57,7 @@ pub(in crate::runtime) enum Input {
     /// A request for the plan and the current generation of a service.
     FindService {
         path: Box<str>,
-        answer: oneshot::Sender<Option<crate::runtime::access::operator::FoundService>>,
+        answer: oneshot::Sender<Option<crate::access::operator::FoundService>>,
     },
     /// A signal to forward, which woodward received as an init process.
     ForwardSignal {
@@ -81,13 +81,13 @@ pub(in crate::runtime) enum Input {
     /// The lease has expired, and the processes of all failover groups have been killed.
     LeaseExpired,
     /// A planned operation that may have to wait for busy services.
-    Busy(Box<crate::runtime::probes::busy::Request>),
+    Busy(Box<crate::probes::busy::Request>),
     /// A saved stop or variable has changed.
     SavedChanged,
     /// The event for a stop that was saved or is no longer saved.
     SavedStop(Box<FactLine>),
     /// An update from the service directory.
-    Directory(Box<crate::runtime::hosts::directory::Update>),
+    Directory(Box<crate::hosts::directory::Update>),
     /// A request to stop all trees in order.
     ShutDown { who: Who },
     /// A request to start a tree again if it was taken over during or after its stop.
@@ -103,7 +103,7 @@ pub(in crate::runtime) enum Input {
 }
 
 /// A part of an apply that the engine does not carry out.
-pub(in crate::runtime) enum ApplyStep {
+pub(crate) enum ApplyStep {
     /// Runs a one-shot of the new plan beside the running tree.
     Run {
         plan: Arc<WorkerPlan>,
@@ -140,7 +140,7 @@ pub(in crate::runtime) enum ApplyStep {
 
 /// A handle to the dispatcher's input queue. It is cheap to clone.
 #[derive(Clone, Default)]
-pub(in crate::runtime) struct Inbox(Arc<Mutex<Queue>>);
+pub(crate) struct Inbox(Arc<Mutex<Queue>>);
 
 #[derive(Default)]
 struct Queue {
@@ -167,7 +167,7 @@ enum State {
 
 impl Inbox {
     /// Connects the queue to the dispatcher's actor, so that inputs trigger turns.
-    pub(in crate::runtime) fn open(&self, dispatcher: ActorRef<Turn>) {
+    pub(crate) fn open(&self, dispatcher: ActorRef<Turn>) {
         let mut queue = self.lock();
         queue.state = State::Idle(dispatcher);
         if !queue.inputs.is_empty() {
@@ -176,7 +176,7 @@ impl Inbox {
     }
 
     /// Drops all queued and future inputs.
-    pub(in crate::runtime) fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut queue = self.lock();
         queue.state = State::Closed;
         queue.tasks.clear();
@@ -188,7 +188,7 @@ impl Inbox {
     }
 
     /// Stops the dispatcher's actor, which fails the requests that are waiting for a reply.
-    pub(in crate::runtime) fn stop_dispatcher(&self) {
+    pub(crate) fn stop_dispatcher(&self) {
         if let State::Idle(actor) | State::TurnRequested(actor) | State::InTurn(actor) =
             &self.lock().state
         {
@@ -197,7 +197,7 @@ impl Inbox {
     }
 
     /// Has a task aborted when the dispatcher is gone.
-    pub(in crate::runtime) fn abort_when_closed(&self, task: Task) {
+    pub(crate) fn abort_when_closed(&self, task: Task) {
         let mut queue = self.lock();
         if !matches!(queue.state, State::Closed) {
             queue.tasks.push(task);
@@ -206,7 +206,7 @@ impl Inbox {
 
     /// Queues an input. If the dispatcher is gone, the input is dropped, which closes its reply
     /// channel.
-    pub(in crate::runtime) fn post(&self, input: Input) {
+    pub(crate) fn post(&self, input: Input) {
         let mut queue = self.lock();
         if !matches!(queue.state, State::Closed) {
             queue.inputs.push_back(input);
@@ -216,14 +216,14 @@ impl Inbox {
 
     /// Requests a turn for a change that has no input. A turn that is running on another thread may
     /// be past the point where it would notice the change, so another one follows it.
-    pub(in crate::runtime) fn request_turn(&self) {
+    pub(crate) fn request_turn(&self) {
         let mut queue = self.lock();
         queue.needs_another_turn |= matches!(queue.state, State::InTurn(_));
         queue.request_turn();
     }
 
     /// Moves all queued inputs into `inputs`, which must be empty, and marks a turn as running.
-    pub(in crate::runtime) fn take_all(&self, inputs: &mut VecDeque<Input>) {
+    pub(crate) fn take_all(&self, inputs: &mut VecDeque<Input>) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
             State::TurnRequested(dispatcher)
@@ -237,7 +237,7 @@ impl Inbox {
 
     /// Ends a turn. It requests another one if `again` is set, inputs are waiting or one was
     /// requested.
-    pub(in crate::runtime) fn end_turn(&self, again: bool) {
+    pub(crate) fn end_turn(&self, again: bool) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
             State::InTurn(dispatcher)

@@ -3,13 +3,13 @@
 use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Exit, Reason, Verb};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::ChildPath;
 
 use super::Dispatcher;
 use super::inbox::Input;
 use super::trees::ShutdownState;
-use crate::plan::ChildPath;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::recovery::state_log::KeptStops;
+use crate::recovery::state_log::KeptStops;
 
 fn is_failure(how: TreeEnd) -> bool {
     match how {

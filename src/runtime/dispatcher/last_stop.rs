@@ -3,11 +3,12 @@
 
 use std::collections::HashSet;
 
+use woodward_host::os::keeper::last_stop::{self, StopOrder};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::parent;
+
 use super::Dispatcher;
-use crate::os::keeper::last_stop::{self, StopOrder};
-use crate::record::events::kinds::EventKind;
-use crate::record::format::parent;
-use crate::runtime::worker::Child;
+use crate::worker::Child;
 
 /// The paths whose place in the saved order is known to be right. Saving takes time in proportion
 /// to the tree, so a restart or a new task does not do it.

@@ -66,6 +66,14 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use sd_notify::NotifyState;
 use tokio::sync::oneshot;
 use woodward_engine::{Engine, Event, Gen, Incident, Output, PathId, Time};
+use woodward_host::os::process::credentials::CredentialStore;
+use woodward_host::os::{Os, clock};
+use woodward_host::record::Record;
+use woodward_host::record::events::steady;
+use woodward_model::plan::Plan;
+use woodward_model::util::hash::FastMap;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::changes::store::Snapshot;
 use super::changes::{Progress, Revisions};
@@ -85,14 +93,6 @@ use super::status::publish::Publisher;
 use super::supervisord::Supervisord;
 use super::worker::{Child, WorkerContext, WorkerEvent};
 use super::{Ends, Handle, KernelConfig};
-use crate::os::process::credentials::CredentialStore;
-use crate::os::{Os, clock};
-use crate::plan::Plan;
-use crate::record::Record;
-use crate::record::events::steady;
-use crate::util::hash::FastMap;
-use crate::util::sync::Locked;
-use crate::util::values::timestamps::Timestamp;
 use deadlines::Deadlines;
 use group::ActiveGroups;
 use inbox::{Inbox, Input, Turn};
@@ -397,7 +397,7 @@ impl Dispatcher {
                 record: record.clone(),
                 plans: handle.plans.clone(),
                 supervisord,
-                shared_memory_limit: crate::os::SharedMemoryLimit::find(),
+                shared_memory_limit: woodward_host::os::SharedMemoryLimit::find(),
                 os,
                 notify,
                 credentials,

@@ -2,27 +2,27 @@
 //! paths are up, runs the checks that are due, records the results and reports unhealthy services
 //! to the engine.
 //!
-//! [`HealthMonitor`]: crate::runtime::probes::health::HealthMonitor
+//! [`HealthMonitor`]: crate::probes::health::HealthMonitor
 
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed;
+use woodward_host::record::state::Cause;
+use woodward_model::plan::probe_options::MemoryMark;
 
 use super::Dispatcher;
 use super::reporting::secrets;
 use super::workers::LiveGeneration;
-use crate::os::clock;
-use crate::plan::probe_options::MemoryMark;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed;
-use crate::record::state::Cause;
-use crate::runtime::Who;
-use crate::runtime::probes::health::memory::MemoryWatch;
-use crate::runtime::probes::health::{Outcome, PreviousRun, TRIGGERED, WatchdogMessage, is_held};
-use crate::runtime::probes::readiness::NotReady;
-use crate::runtime::recovery::state_log::NotifiedState;
-use crate::runtime::status::annotations::Annotation;
-use crate::runtime::status::outage::Work;
+use crate::Who;
+use crate::probes::health::memory::MemoryWatch;
+use crate::probes::health::{Outcome, PreviousRun, TRIGGERED, WatchdogMessage, is_held};
+use crate::probes::readiness::NotReady;
+use crate::recovery::state_log::NotifiedState;
+use crate::status::annotations::Annotation;
+use crate::status::outage::Work;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service
 /// that has never been started does not, because they came up without it.

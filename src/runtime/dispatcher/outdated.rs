@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use woodward_engine::Gen;
 use woodward_engine::adopt::{SavedPath, SavedState};
+use woodward_host::record::view::State;
+use woodward_model::util::secrets::hide_arguments;
 
 use super::Dispatcher;
 use super::reporting::secrets;
-use crate::record::view::State;
-use crate::runtime::apply::{Forecast, What};
-use crate::runtime::recovery::applied::Applied;
-use crate::runtime::status::compact_view::CompactRow;
-use crate::util::secrets::hide_arguments;
+use crate::apply::{Forecast, What};
+use crate::recovery::applied::Applied;
+use crate::status::compact_view::CompactRow;
 
 impl Dispatcher {
     /// Records that a generation is about to become outdated. Call this while the old plan is still

@@ -1,4 +1,4 @@
-//! Writes the dispatcher's state to the state log. See [`crate::runtime::recovery::state_log`].
+//! Writes the dispatcher's state to the state log. See [`crate::recovery::state_log`].
 //!
 //! The changes from each decision are collected in one record. It is written before any start is
 //! sent to the keeper, so that no unrecorded generation runs, and again at the end of the turn.
@@ -10,18 +10,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use woodward_engine::{Effect, Gen, Output, PathId, Time};
+use woodward_host::os::channels::notify::NotifyServer;
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::task::spawn;
 
 use super::{Dispatcher, LiveGeneration};
-use crate::os::channels::notify::NotifyServer;
-use crate::os::clock;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::durable::Durable;
-use crate::runtime::probes::busy::{SavedOperations, SavedWait};
-use crate::runtime::recovery::generations::GenerationBound;
-use crate::runtime::recovery::state_log::{
+use crate::durable::Durable;
+use crate::probes::busy::{SavedOperations, SavedWait};
+use crate::recovery::generations::GenerationBound;
+use crate::recovery::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
 };
-use crate::util::task::spawn;
 
 const SAVED_AGAIN: &str = "saving the run state works again";
 

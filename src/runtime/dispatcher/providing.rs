@@ -9,20 +9,20 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed;
+use woodward_host::record::format::{is_within, span};
+use woodward_host::record::state::Cause;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::list_first;
 
 use super::Dispatcher;
 use super::external::printable;
 use super::gates::{Ending, Gate};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed;
-use crate::record::format::{is_within, span};
-use crate::record::state::Cause;
-use crate::runtime::hosts::directory::{Claim, Offer, OfferState, split_claim_key};
-use crate::runtime::hosts::stop_order::{Outcome, Provider};
-use crate::util::sort::CollectMap;
-use crate::util::values::list_first;
+use crate::hosts::directory::{Claim, Offer, OfferState, split_claim_key};
+use crate::hosts::stop_order::{Outcome, Provider};
 
 /// The step by which the provider's own stop timeout is postponed while it waits.
 const EXTENSION: Duration = Duration::from_millis(500);

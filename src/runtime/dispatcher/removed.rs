@@ -5,10 +5,11 @@
 //!
 //! They are released once they have stopped and no apply is running.
 
+use woodward_host::record::format::is_within;
+use woodward_model::util::sort::StableSort;
+
 use super::Dispatcher;
-use crate::record::format::is_within;
-use crate::runtime::plans::table::Unplanned;
-use crate::util::sort::StableSort;
+use crate::plans::table::Unplanned;
 
 /// The most children that are released in one turn, so that a large removal does not delay
 /// restarts.

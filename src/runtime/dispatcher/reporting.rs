@@ -7,24 +7,24 @@ use std::time::Duration;
 use woodward_engine::spec::Restart;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
+use woodward_host::os::clock;
+use woodward_host::record::Stream;
+use woodward_host::record::events::fact::{Extras, FactContext, FactLine};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{CauseAndIntent, Marks};
+use woodward_host::record::format::{is_within, span};
+use woodward_host::record::state::Cause;
+use woodward_model::plan::is_guard_lock;
+use woodward_model::util::secrets::hide;
 
 use super::super::worker::StartError;
 use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated, sockets};
-use crate::os::clock;
-use crate::plan::is_guard_lock;
-use crate::record::Stream;
-use crate::record::events::fact::{Extras, FactContext, FactLine};
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{CauseAndIntent, Marks};
-use crate::record::format::{is_within, span};
-use crate::record::state::Cause;
-use crate::runtime::plans::running_plan::RunningPlan;
-use crate::runtime::plans::table::WorkerEntry;
-use crate::runtime::status::annotations::Circumstances;
-use crate::runtime::status::outage::{Run, Work};
-use crate::runtime::status::rows::RuntimeDetails;
-use crate::util::secrets::hide;
+use crate::plans::running_plan::RunningPlan;
+use crate::plans::table::WorkerEntry;
+use crate::status::annotations::Circumstances;
+use crate::status::outage::{Run, Work};
+use crate::status::rows::RuntimeDetails;
 
 /// A fact from the engine that has not been formatted yet, with the time at which it happened.
 pub(super) struct PendingFact {
@@ -365,7 +365,7 @@ impl Dispatcher {
             if let Some(entry) = entry
                 && (entry.plan.path.is_empty() || !entry.arguments.is_empty())
             {
-                crate::runtime::plans::secrets::remember_dynamic(&entry.plan.to_plan());
+                crate::plans::secrets::remember_dynamic(&entry.plan.to_plan());
             }
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use woodward_engine::{Event, Reply, ReqId, Verb};
 
 use super::Dispatcher;
-use crate::runtime::{InstanceError, Who};
+use crate::{InstanceError, Who};
 
 /// The requests that wait for the engine's reply, and the replies that wait for the view to be
 /// published.

@@ -1,14 +1,14 @@
-//! Runs the scheduled jobs that are due. See [`crate::runtime::jobs`].
+//! Runs the scheduled jobs that are due. See [`crate::jobs`].
 
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::Row;
 use woodward_engine::{Time, What};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
 
 use super::{Dispatcher, ShutdownState};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::runtime::jobs::result::Situation;
-use crate::runtime::jobs::{JobAction, JobContext};
+use crate::jobs::result::Situation;
+use crate::jobs::{JobAction, JobContext};
 
 impl Dispatcher {
     /// Hands the jobs that are due to the engine. Without jobs, it only compares two pointers.

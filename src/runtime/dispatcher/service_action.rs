@@ -7,18 +7,18 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, Gen};
+use woodward_host::os::stage::handles;
+use woodward_host::os::{Role, Scope, clock};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_model::plan::Reload;
+use woodward_model::util::task::spawn;
 
 use super::super::worker::run_reload_command;
 use super::super::{ServiceAction, ServiceActionError, Who};
 use super::Dispatcher;
-use crate::os::stage::handles;
-use crate::os::{Role, Scope, clock};
-use crate::plan::Reload;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::runtime::access::operator::FoundService;
-use crate::util::task::spawn;
+use crate::access::operator::FoundService;
 
 /// If a service exits successfully or dies of a forwarded signal within this time, the signal
 /// counts as the cause. Container runtimes kill a container that has not stopped by then.
@@ -29,7 +29,7 @@ const NOT_READY: &str = "it is not ready yet";
 
 impl ServiceActionError {
     /// Returns whether a reload was refused because the service is still starting.
-    pub(crate) fn is_not_ready(&self) -> bool {
+    pub fn is_not_ready(&self) -> bool {
         matches!(self, ServiceActionError::Failed { why, .. } if why == NOT_READY)
     }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use woodward_engine::view::State;
 use woodward_engine::{Engine, PathId};
+use woodward_host::os::Os;
+use woodward_model::plan::Listen;
 
-use crate::os::Os;
-use crate::plan::Listen;
-use crate::runtime::plans::table::WorkerTable;
-use crate::runtime::worker::Child;
+use crate::plans::table::WorkerTable;
+use crate::worker::Child;
 
 /// Closes the sockets on which no service will accept connections.
-pub(in crate::runtime) fn close_unused<'k>(
+pub(crate) fn close_unused<'k>(
     os: &Os,
     engine: &Engine,
     table: &'k WorkerTable,

@@ -12,15 +12,15 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use woodward_engine::{Gen, Input as EngineInput};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::task::{spawn, spawn_blocking};
 
 use super::Dispatcher;
-use crate::plan::ChildPath;
-use crate::runtime::apply::Forecast;
-use crate::runtime::changes::drift::Drift;
-use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
-use crate::runtime::plans::running_plan::WorkerRef;
-use crate::runtime::recovery::applied::{Applied, OtherFiles};
-use crate::util::task::{spawn, spawn_blocking};
+use crate::apply::Forecast;
+use crate::changes::drift::Drift;
+use crate::dispatcher::inbox::{ApplyStep, Input};
+use crate::plans::running_plan::WorkerRef;
+use crate::recovery::applied::{Applied, OtherFiles};
 
 /// The starts that wait for the next comparison. One comparison runs at a time, and covers many
 /// starts.

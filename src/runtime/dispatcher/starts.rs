@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
 
 use super::{Dispatcher, RETAINED_CAPACITY};
-use crate::os::clock;
-use crate::runtime::worker::WorkerState;
+use crate::worker::WorkerState;
 
 /// The polling interval while starts are queued. Polling is needed because the start of a hook
 /// frees capacity without producing an input.

@@ -4,15 +4,15 @@
 //! mark `fails_stop`, and turn it into their error once the service is down.
 
 use woodward_engine::Gen;
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_model::util::secrets::hide;
 
 use super::Dispatcher;
 use super::reporting::secrets;
 use super::workers::LiveGeneration;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::util::secrets::hide;
 
 impl Dispatcher {
     /// Records the failure with the last output. `is_adopted` is whether an earlier daemon has

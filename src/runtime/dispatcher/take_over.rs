@@ -20,20 +20,20 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::adopt::{self, FoundState, SavedState};
 use woodward_engine::trial::Trial;
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
+use woodward_host::os::{self, Hook, ProcessEvent, Role, Scope, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::KillMode;
+use woodward_model::plan::instantiate;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::task::spawn;
 
 use super::Dispatcher;
-use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
-use crate::plan::ChildPath;
-use crate::plan::KillMode;
-use crate::plan::instantiate;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::embedding::task::panic_message;
-use crate::runtime::probes::health::HealthMonitor;
-use crate::runtime::recovery::state_log::{KeptStops, RestoredState, StopSent};
-use crate::runtime::worker::{Adoption, WorkerState};
-use crate::util::sort::CollectMap;
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Input;
+use crate::embedding::task::panic_message;
+use crate::probes::health::HealthMonitor;
+use crate::recovery::state_log::{KeptStops, RestoredState, StopSent};
+use crate::worker::{Adoption, WorkerState};
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].
 const MAX_PANICS: usize = 3;
@@ -448,7 +448,7 @@ impl Dispatcher {
             "stopped: it is no longer in any tree".to_owned()
         };
         // The new daemon repeats an interrupted call to systemd.
-        if path != crate::runtime::systemd::HELPER {
+        if path != crate::systemd::HELPER {
             self.record.note(&path, generation, EventKind::Evicted, text);
         }
 

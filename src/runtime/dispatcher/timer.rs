@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_model::util::task::spawn;
 
 use super::inbox::Inbox;
-use crate::os::clock;
-use crate::util::task::spawn;
 
 /// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);

@@ -7,10 +7,10 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, PathId, Reason, Verb};
+use woodward_host::os::{clock, pacemaker};
 
 use super::{Dispatcher, EFFECTS_PER_TURN};
-use crate::os::{clock, pacemaker};
-use crate::runtime::{Ends, Who};
+use crate::{Ends, Who};
 
 /// The running trees, the results of the others, and the state of the daemon's shutdown.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Dispatcher {
         }
     }
 
-    /// See [`crate::runtime::Handle::start_after_stop`].
+    /// See [`crate::Handle::start_after_stop`].
     pub(super) fn start_after_stop(&mut self, tree: &str) {
         let is_stopping = |&root: &PathId| {
             self.engine.path(root) == tree

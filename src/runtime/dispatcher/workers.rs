@@ -8,22 +8,22 @@ use std::time::Duration;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::State;
 use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
+use woodward_host::os::clock;
+use woodward_host::os::own_process::descriptors;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_model::plan::ChildPath;
 
 use super::gates::Gate;
 use super::{Dispatcher, ShutdownState};
-use crate::os::clock;
-use crate::os::own_process::descriptors;
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::runtime::Who;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::embedding::task::panic_message;
-use crate::runtime::probes::health::memory::MemoryWatch;
-use crate::runtime::probes::health::{OwnedTask, Watched};
-use crate::runtime::recovery::state_log::{NotifiedState, StopSent};
-use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
+use crate::Who;
+use crate::dispatcher::inbox::Input;
+use crate::embedding::task::panic_message;
+use crate::probes::health::memory::MemoryWatch;
+use crate::probes::health::{OwnedTask, Watched};
+use crate::recovery::state_log::{NotifiedState, StopSent};
+use crate::worker::{Child, StartError, WorkerEvent, WorkerState};
 
 /// A generation is killed if its worker panics more often than this.
 const MAX_PANICS: u32 = 3;
@@ -46,7 +46,7 @@ pub(super) struct LiveGeneration {
     /// The state of its health checks, while it is up.
     pub(super) watched: Option<Box<Watched>>,
     /// Its run, once it has become ready.
-    pub(super) run: Option<crate::runtime::status::outage::Run>,
+    pub(super) run: Option<crate::status::outage::Run>,
     pub(super) details: Option<Box<Details>>,
 }
 
@@ -86,7 +86,7 @@ impl LiveGeneration {
     }
 
     /// Returns the results of its health checks and its memory mark, if it has either.
-    pub(super) fn health_record(&self) -> Option<&crate::record::view::HealthRecord> {
+    pub(super) fn health_record(&self) -> Option<&woodward_host::record::view::HealthRecord> {
         let of_probe = self.watched.as_ref().map(|watched| &watched.health_record);
         of_probe.or_else(|| Some(&self.details.as_ref()?.memory_watch.as_ref()?.record))
     }
@@ -346,7 +346,7 @@ impl Dispatcher {
                 let worker = live.worker.clone();
                 worker.give_way_to_mount(|path| self.is_exit_queued(path));
                 if let Some(within) = self.engine.ready_timeout(generation) {
-                    let by = within + crate::plan::container::PULL_NOTICE_INTERVAL;
+                    let by = within + woodward_model::plan::container::PULL_NOTICE_INTERVAL;
                     self.feed_engine(Event::Extended { generation, by });
                 }
             }

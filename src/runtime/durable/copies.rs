@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
+use woodward_model::util::atomic_file;
+use woodward_model::util::sync::Locked;
 
 use super::{Data, Durable, Shared, disk};
-use crate::util::atomic_file;
-use crate::util::sync::Locked;
 
 /// A file of the run state.
 pub(super) struct RunCopy {
@@ -59,7 +59,7 @@ impl RunCopy {
 impl Durable {
     /// Writes a file of the run state, or removes it if `bytes` is `None`. Returns whether that has
     /// succeeded. A failure is reported and retried.
-    pub(crate) fn copy(&self, data: Data, file: PathBuf, bytes: Option<Arc<[u8]>>) -> bool {
+    pub fn copy(&self, data: Data, file: PathBuf, bytes: Option<Arc<[u8]>>) -> bool {
         let mut copies = self.shared.copies.locked();
         let has_failed = copies.remove(&file).is_some_and(|old| old.error.is_some());
         let mut copy = RunCopy { data: data.clone(), bytes, error: None };
@@ -79,7 +79,7 @@ impl Durable {
     }
 
     /// Reads a file of the run state. A damaged file is set aside and reported.
-    pub(crate) fn read_copy<T: DeserializeOwned>(&self, data: &Data, file: &Path) -> Option<T> {
+    pub fn read_copy<T: DeserializeOwned>(&self, data: &Data, file: &Path) -> Option<T> {
         let error = match fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
             Ok(value) => return Some(value),
             Err(error) if disk::is_missing(&error) => return None,
@@ -93,7 +93,7 @@ impl Durable {
     }
 
     /// Writes the copies again after the run state was deleted.
-    pub(in crate::runtime) fn restore_copies(&self) {
+    pub(crate) fn restore_copies(&self) {
         self.shared.rewrite_copies(|file, _| !file.exists());
         self.shared.work.notify_one();
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::util::atomic_file::{ORDINARY, PRIVATE};
+use woodward_model::util::atomic_file::{ORDINARY, PRIVATE};
 
 /// What a file contains. The writer serves the kinds in this order, so that no request waits behind
 /// the files of a thousand jobs.
@@ -11,7 +11,7 @@ use crate::util::atomic_file::{ORDINARY, PRIVATE};
     not(feature = "full"),
     allow(dead_code, reason = "the small build has no alerts and no cluster")
 )]
-pub(crate) enum Data {
+pub enum Data {
     /// The saved stops and variables of a tree. The copy of all trees has an empty name.
     Decisions(String),
     Alerts,

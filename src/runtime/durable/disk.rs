@@ -6,9 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use serde::de::IgnoredAny;
+use woodward_model::util::atomic_file::{self, Access, Staged};
 
 use super::{Content, Data, Need};
-use crate::util::atomic_file::{self, Access, Staged};
 
 /// One attempt at one file.
 pub(super) struct Attempt {

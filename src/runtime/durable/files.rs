@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::sort::StableSort;
+
 use super::disk::{Attempt, Outcome};
 use super::{Content, Data, Need};
-use crate::util::sort::StableSort;
 
 /// The most files that are written before a more urgent kind of data gets its turn.
 const BATCH_SIZE: usize = 32;

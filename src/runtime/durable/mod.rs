@@ -19,6 +19,26 @@
 //! | `watch` | Notices what other programs do to the files. |
 //! | `mounts` | Notices when their file system is unmounted or mounted. |
 //! | `copies` | Writes the copies in the run state. |
+//!
+//! # The path of a stored file
+//!
+//! In this example an operator sets a silence while the disk is full.
+//!
+//! 1. The store (`server/alert/monitor/store.rs`) gives the writer the new contents. The copy in
+//!    the run state is written at once (`copies.rs`).
+//! 2. The writer's task (`task.rs`) hands the file to a thread, which replaces and syncs it
+//!    (`disk.rs`). The command waits for that attempt, and reports its failure.
+//! 3. The writer records a `not_kept` event with the risk of that kind of data (`data.rs`), which
+//!    opens a problem. It retries every second, and records `kept_again` when the disk matches
+//!    memory. From then on it has no timer.
+//! 4. If another program deletes or edits the file, inotify wakes the task (`watch.rs`), and the
+//!    file is written again.
+//! 5. If the file system is unmounted, the mount table wakes the task (`mounts.rs`). That is a
+//!    problem until the file system is back, and all files are then compared with memory.
+//!
+//! A new daemon hands the writer what it has read from the run state, so a pending write survives
+//! the daemon. The history, the log files and the state log are appended to, and have writers of
+//! their own.
 
 mod copies;
 mod data;
@@ -26,8 +46,8 @@ mod disk;
 mod files;
 mod mounts;
 mod task;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -42,12 +62,12 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use woodward_host::record::Record;
+use woodward_model::util::input::{self, READ_TIMEOUT, Silence, hang, limits};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
-use crate::record::Record;
-use crate::util::input::{self, READ_TIMEOUT, Silence, hang, limits};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
-pub(crate) use data::Data;
+pub use data::Data;
 
 /// How long a write may take before the disk counts as hanging. A client gives up soon afterwards.
 const HANG_TIMEOUT: Duration = Duration::from_secs(8);
@@ -56,7 +76,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What should be at a path.
 #[derive(Clone)]
-pub(crate) enum Content {
+pub enum Content {
     Bytes(Arc<[u8]>),
     /// A file that is too large to stay in memory. `recover` supplies it if it must be written
     /// again.
@@ -88,7 +108,7 @@ enum Need {
 
 /// A handle to the writer, which runs until the last handle is dropped.
 #[derive(Clone)]
-pub(crate) struct Durable {
+pub struct Durable {
     shared: Arc<Shared>,
     _task: Arc<hang::Task>,
 }
@@ -108,10 +128,7 @@ struct Shared {
 }
 
 /// Reads a stored file, which need not exist. It blocks on the file system for at most `timeout`.
-pub(crate) fn read_json<T: DeserializeOwned>(
-    file: &Path,
-    timeout: Duration,
-) -> io::Result<Option<T>> {
+pub fn read_json<T: DeserializeOwned>(file: &Path, timeout: Duration) -> io::Result<Option<T>> {
     match input::read_with(file, limits::RECORDING_SIZE, timeout, Silence::Fail) {
         Err(error) if disk::is_missing(&error) => Ok(None),
         json => Ok(Some(serde_json::from_slice(&json?)?)),
@@ -136,26 +153,26 @@ impl Durable {
     }
 
     /// Like [`read_json`], but handles an error with [`Durable::report_unreadable`].
-    pub(crate) fn read<T: DeserializeOwned>(&self, data: &Data, file: &Path) -> Option<T> {
+    pub fn read<T: DeserializeOwned>(&self, data: &Data, file: &Path) -> Option<T> {
         read_json(file, READ_TIMEOUT)
             .inspect_err(|error| self.report_unreadable(data, file, error))
             .ok()?
     }
 
     /// Reports a file that cannot be read, and has it set aside before anything replaces it.
-    pub(crate) fn report_unreadable(&self, data: &Data, file: &Path, error: &io::Error) {
+    pub fn report_unreadable(&self, data: &Data, file: &Path, error: &io::Error) {
         self.preserve(file);
         self.shared.report_unreadable(data, file, error);
     }
 
     /// Has the present contents of a file set aside before anything replaces them.
-    pub(in crate::runtime) fn preserve(&self, file: &Path) {
+    pub(crate) fn preserve(&self, file: &Path) {
         self.shared.files.locked().unread.insert(file.to_owned());
     }
 
     /// Gives a file new contents, and keeps them on the disk from now on. The files of one kind of
     /// data are written in the order of these calls.
-    pub(crate) fn put(&self, data: Data, file: PathBuf, content: Content) {
+    pub fn put(&self, data: Data, file: PathBuf, content: Content) {
         self.shared.files.locked().put(data, file, content, Need::Contents);
         self.shared.work.notify_one();
     }
@@ -171,13 +188,13 @@ impl Durable {
 
     /// Stops restoring the files of `data`, because another daemon or `woodward forget` may now
     /// change them. Pending writes are still carried out.
-    pub(in crate::runtime) fn release(&self, data: &Data) {
+    pub(crate) fn release(&self, data: &Data) {
         self.shared.files.locked().release(data);
     }
 
     /// Resolves when everything that was put so far survives a power cut, or with the reason why it
     /// does not. The writer keeps trying in that case.
-    pub(crate) fn synced(&self, data: Data) -> impl Future<Output = Result<(), String>> + use<> {
+    pub fn synced(&self, data: Data) -> impl Future<Output = Result<(), String>> + use<> {
         let shared = self.shared.clone();
         let version = shared.files.locked().version;
 
@@ -191,19 +208,19 @@ impl Durable {
 
     /// Returns why `data` is not on the disk or not in the run state, if the last attempt has
     /// failed.
-    pub(in crate::runtime) fn failure(&self, data: &Data) -> Option<String> {
+    pub(crate) fn failure(&self, data: &Data) -> Option<String> {
         let error = self.shared.files.locked().error(data);
         error.or_else(|| self.shared.copy_failure(data))
     }
 
     /// Returns the mount point of the file system of the stored files, if that has been unmounted.
-    pub(in crate::runtime) fn missing_mount(&self) -> Option<PathBuf> {
+    pub(crate) fn missing_mount(&self) -> Option<PathBuf> {
         let watcher = self.shared.watcher.locked().upgrade()?;
         watcher.missing_mount()
     }
 
     /// Waits briefly for the pending writes, before a successor replaces this daemon.
-    pub(crate) async fn flush(&self) {
+    pub async fn flush(&self) {
         let version = self.shared.files.locked().version;
         // After a timeout, the successor finds the same data in the run state.
         self.flush_up_to(version).await;
@@ -218,7 +235,7 @@ impl Durable {
 
     /// Checks and repairs all files a last time before woodward exits, and reports what stays
     /// unwritten.
-    pub(crate) async fn close(&self) {
+    pub async fn close(&self) {
         self.shared.is_closing.store(true, Ordering::Relaxed);
         self.shared.files.locked().check_all();
         // Stores may still put files meanwhile, such as the revision of a tree that has failed at

@@ -10,10 +10,9 @@ use std::sync::Mutex;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-
-use crate::os::own_process::run_state::watch_mount_table;
-use crate::util::mounts;
-use crate::util::sync::Locked;
+use woodward_host::os::own_process::run_state::watch_mount_table;
+use woodward_model::util::mounts;
+use woodward_model::util::sync::Locked;
 
 /// How the mounts above the stored files compare with those of the first write.
 #[derive(Default, PartialEq)]

@@ -10,15 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use woodward_host::record::events::history::history_file;
+use woodward_model::util::input::hang;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
 
 use super::disk::{Attempt, Outcome};
 use super::mounts::Mounted;
 use super::watch::{Change, Watcher};
 use super::{Content, Data, HANG_TIMEOUT, Need, Shared};
-use crate::record::events::history::history_file;
-use crate::util::input::hang;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 
 /// The pause before a retry. It also lets a recursive delete finish before its files are written
 /// again.

@@ -4,19 +4,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_host::record::{Places, Record};
 
 use super::Durable;
-use crate::record::{Places, Record};
 
 /// A writer with a directory of its own.
-pub(crate) struct Fixture {
-    pub(super) dir: tempfile::TempDir,
-    pub(super) record: Record,
+pub struct Fixture {
+    pub dir: tempfile::TempDir,
+    pub record: Record,
     pub durable: Durable,
 }
 
 impl Fixture {
-    pub(crate) fn new() -> Fixture {
+    pub fn new() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let places = Places::new(dir.path().join("run"), None);
         let record = Record::open(
@@ -28,16 +28,16 @@ impl Fixture {
         Fixture { dir, durable: Durable::start(record.clone()), record }
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Returns the kinds of the events that the writer has recorded.
-    pub(crate) fn reports(&self) -> Vec<String> {
+    pub fn reports(&self) -> Vec<String> {
         self.record.facts("").iter().skip(1).map(|event| event.kind.to_string()).collect()
     }
 
-    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
         let poll = async {
             while !condition() {
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use nix::sys::inotify::{AddWatchFlags, WatchDescriptor};
+use woodward_host::os::own_process::watches::Watches;
+use woodward_model::util::sync::Locked;
 
 use super::mounts::{MountWatcher, Mounted};
-use crate::os::own_process::watches::Watches;
-use crate::util::sync::Locked;
 
 /// Adds to the events that are watched already. See inotify(7).
 const ADD: AddWatchFlags = AddWatchFlags::from_bits_retain(libc::IN_MASK_ADD);

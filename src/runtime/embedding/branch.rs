@@ -4,27 +4,27 @@ use std::collections::HashMap;
 use std::hash::BuildHasher;
 
 use woodward_engine::{Key, spec};
+use woodward_model::plan::WorkerPlan;
 
 use super::task::{Body, CheckFn, Tasks};
-use crate::plan::WorkerPlan;
-use crate::runtime::plans::table::{PathEntries, WorkerTable};
+use crate::plans::table::{PathEntries, WorkerTable};
 
 /// A child to be added at run time, with all its descendants.
 #[derive(Default)]
-pub(crate) struct Branch {
+pub struct Branch {
     /// The plans of its workers, with full paths, indexed by the keys in `child`.
-    pub(crate) workers: Vec<WorkerPlan>,
+    pub workers: Vec<WorkerPlan>,
     /// The functions of its tasks, by path.
-    pub(crate) bodies: Vec<(String, Body)>,
+    pub bodies: Vec<(String, Body)>,
     /// Its check closures. Each name starts with the path of the child that it belongs to.
-    pub(crate) checks: Vec<(String, CheckFn)>,
+    pub checks: Vec<(String, CheckFn)>,
     /// The specification for the engine. It is `None` if the value only collects tasks and checks.
-    pub(crate) child: Option<spec::Child>,
+    pub child: Option<spec::Child>,
 }
 
 impl Branch {
     /// Moves the task functions and checks into the program's registry.
-    pub(crate) fn register_tasks(&mut self, tasks: &mut Tasks) {
+    pub fn register_tasks(&mut self, tasks: &mut Tasks) {
         for (path, body) in self.bodies.drain(..) {
             tasks.add(&path, body);
         }
@@ -34,7 +34,7 @@ impl Branch {
     }
 
     /// Like [`Tasks::isolate_functions`], for the functions of this branch.
-    pub(crate) fn isolate_functions(&mut self, tasks: &Tasks) {
+    pub fn isolate_functions(&mut self, tasks: &Tasks) {
         for (path, body) in &mut self.bodies {
             tasks.isolate_body(path, body);
         }
@@ -46,10 +46,10 @@ impl Branch {
 
 /// A branch whose workers have keys. While it is installed, it stores what its paths meant before,
 /// because a declared child that it has replaced returns when their supervisor restarts.
-pub(in crate::runtime) struct Definition {
+pub(crate) struct Definition {
     supervisor: String,
     /// The specification, with the keys of the [`WorkerTable`].
-    pub(in crate::runtime) child: spec::Child,
+    pub(crate) child: spec::Child,
     keys: Vec<Key>,
     /// Each supervisor precedes its children.
     paths: Vec<(String, PathEntries, Option<Body>)>,
@@ -57,7 +57,7 @@ pub(in crate::runtime) struct Definition {
 }
 
 impl Definition {
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         supervisor: &str,
         branch: Branch,
         table: &mut WorkerTable,
@@ -76,28 +76,28 @@ impl Definition {
         Some(Definition { supervisor: supervisor.to_owned(), child, keys, paths, checks })
     }
 
-    pub(in crate::runtime) fn paths(&self) -> impl DoubleEndedIterator<Item = &str> {
+    pub(crate) fn paths(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.paths.iter().map(|(path, ..)| path.as_str())
     }
 
-    pub(in crate::runtime) fn install(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
+    pub(crate) fn install(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
         self.exchange(table, tasks);
         table.index_child(&self.supervisor, &self.child, &mut Vec::new());
     }
 
-    pub(in crate::runtime) fn uninstall(mut self, table: &mut WorkerTable, tasks: &Tasks) {
+    pub(crate) fn uninstall(mut self, table: &mut WorkerTable, tasks: &Tasks) {
         self.exchange(table, tasks);
         self.free_keys(table);
     }
 
-    pub(in crate::runtime) fn free_keys(&self, table: &mut WorkerTable) {
+    pub(crate) fn free_keys(&self, table: &mut WorkerTable) {
         for key in &self.keys {
             table.remove_instance(*key);
         }
     }
 
     /// Swaps what is stored here with what is in effect.
-    pub(in crate::runtime) fn exchange(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
+    pub(crate) fn exchange(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
         for (path, entries, body) in &mut self.paths {
             table.exchange(path, entries);
             tasks.exchange_body(path, body);
@@ -109,7 +109,7 @@ impl Definition {
 }
 
 /// Swaps `value` with the entry of a map. `None` stands for a missing entry.
-pub(in crate::runtime) fn exchange_entry<T>(
+pub(crate) fn exchange_entry<T>(
     map: &mut HashMap<Box<str>, T, impl BuildHasher>,
     key: &str,
     value: &mut Option<T>,
@@ -145,7 +145,7 @@ fn renumber(child: &mut spec::Child, keys: &[Key]) {
 }
 
 /// Calls [`renumber`] on every child of a supervisor.
-pub(in crate::runtime) fn renumber_all(supervisor: &mut spec::Supervisor, keys: &[Key]) {
+pub(crate) fn renumber_all(supervisor: &mut spec::Supervisor, keys: &[Key]) {
     match &mut supervisor.children {
         spec::Children::List(children) => {
             for child in children.iter_mut() {

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use woodward_engine::{Fact, Reason, Reply, Time, What};
+use woodward_host::record::Line;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::state::Cause;
 
 use super::branch::Branch;
-use crate::record::Line;
-use crate::record::events::fact::FactLine;
-use crate::record::state::Cause;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::{Closed, Handle, InstanceError, Who};
+use crate::dispatcher::inbox::Input;
+use crate::{Closed, Handle, InstanceError, Who};
 
-pub(crate) enum NewChild {
+pub enum NewChild {
     /// A child that the embedding program has defined.
     Branch(Box<Branch>),
     /// An instance of the supervisor's template, with the name and value of each argument.
@@ -29,39 +29,39 @@ pub(crate) enum NewChild {
 }
 
 /// A request to add a child and start it, like OTP's `start_child/2`.
-pub(in crate::runtime) struct Addition {
-    pub(in crate::runtime) supervisor: Box<str>,
-    pub(in crate::runtime) child: NewChild,
-    pub(in crate::runtime) who: Who,
-    pub(in crate::runtime) answer: oneshot::Sender<Result<Reply, InstanceError>>,
-    pub(in crate::runtime) progress: watch::Sender<Progress>,
+pub(crate) struct Addition {
+    pub(crate) supervisor: Box<str>,
+    pub(crate) child: NewChild,
+    pub(crate) who: Who,
+    pub(crate) answer: oneshot::Sender<Result<Reply, InstanceError>>,
+    pub(crate) progress: watch::Sender<Progress>,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Progress {
+pub(crate) struct Progress {
     /// Set when the supervisor has accepted the child.
-    pub(in crate::runtime) path: Option<String>,
+    pub(crate) path: Option<String>,
     /// Set when the view shows that the child is down and will not be restarted.
-    pub(in crate::runtime) end: Option<FinalRun>,
+    pub(crate) end: Option<FinalRun>,
 }
 
 /// The latest run of a dynamic child, which is its result if no other run follows.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FinalRun {
-    pub(crate) generation: u64,
-    pub(crate) result: RunResult,
+pub struct FinalRun {
+    pub generation: u64,
+    pub result: RunResult,
     /// The longest time for which a run of the child was ready, or `None` if none has become
     /// ready.
     pub(crate) uptime: Option<Duration>,
     /// The event of the run's exit or failed start.
-    pub(crate) exit: Option<FactLine>,
+    pub exit: Option<FactLine>,
     /// The time that the run was given to stop, if that was limited.
-    pub(crate) stop_timeout: Option<Duration>,
+    pub stop_timeout: Option<Duration>,
     ready_since: Option<Time>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) enum RunResult {
+pub enum RunResult {
     /// The child has exited normally without being asked to.
     Completed,
     Failed(Cause),
@@ -71,13 +71,13 @@ pub(crate) enum RunResult {
 
 impl FinalRun {
     /// Returns the last output of a process that has failed.
-    pub(crate) fn last_lines(&self) -> Vec<Line> {
+    pub fn last_lines(&self) -> Vec<Line> {
         self.exit.as_ref().map(FactLine::last_lines).unwrap_or_default()
     }
 
     /// Takes note of a fact about the child, and of its event. `cause` is the child's cause after
     /// that fact.
-    pub(in crate::runtime) fn observe(
+    pub(crate) fn observe(
         &mut self,
         fact: &Fact,
         event: &FactLine,
@@ -120,40 +120,40 @@ impl FinalRun {
 
 /// Follows the child of one [`Addition`].
 #[derive(Clone, Debug)]
-pub(crate) struct AddedChild(watch::Receiver<Progress>);
+pub struct AddedChild(watch::Receiver<Progress>);
 
 impl AddedChild {
     /// Waits until the supervisor has accepted the child. Returns `None` if the request is refused.
-    pub(crate) async fn path(&self) -> Option<String> {
+    pub async fn path(&self) -> Option<String> {
         let mut progress = self.0.clone();
         progress.wait_for(|progress| progress.path.is_some()).await.ok()?.path.clone()
     }
 
     /// Waits until the child is down and will not be restarted. Returns `None` if supervision is
     /// lost first.
-    pub(crate) async fn end(&self) -> Option<FinalRun> {
+    pub async fn end(&self) -> Option<FinalRun> {
         let mut progress = self.0.clone();
         progress.wait_for(|progress| progress.end.is_some()).await.ok()?.end.clone()
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.0.borrow().end.is_some()
     }
 
     /// Returns whether the child has ended, or its request was refused.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.has_ended() || self.0.has_changed().is_err()
     }
 
     /// Returns whether the supervisor has accepted the child, and it has not ended.
-    pub(crate) fn is_in_tree(&self) -> bool {
+    pub fn is_in_tree(&self) -> bool {
         !self.is_over() && self.0.borrow().path.is_some()
     }
 }
 
 impl Handle {
     /// Requests a new child below `supervisor`. The future resolves to the engine's reply.
-    pub(crate) fn add_child(
+    pub fn add_child(
         &self,
         supervisor: &str,
         child: NewChild,
@@ -170,7 +170,7 @@ impl Handle {
     }
 
     /// Stops a child and deletes it from `supervisor`, and waits for the engine's reply.
-    pub(crate) async fn remove_child(
+    pub async fn remove_child(
         &self,
         supervisor: &str,
         child: &str,

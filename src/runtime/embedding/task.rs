@@ -21,17 +21,17 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tokio::task::JoinHandle;
+use woodward_host::os::own_process::library_thread::ThreadSpawner;
+pub use woodward_model::plan::CHECK_PREFIX;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
 
-use crate::os::own_process::library_thread::ThreadSpawner;
-pub(crate) use crate::plan::CHECK_PREFIX;
-use crate::plan::ChildPath;
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
-pub(crate) use blocking::block_on;
+pub use blocking::block_on;
 use disposal::Disposals;
 use polling::PolledChecks;
 use run::{Run, Runs};
-pub(in crate::runtime) use run::{TaskExit, TaskHandle, start};
+pub(crate) use run::{TaskExit, TaskHandle, start};
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its
 /// [sources](Error::source) are recorded as the cause.
@@ -41,7 +41,7 @@ pub type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 pub type Body = Arc<dyn Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
 
 /// A check closure. Its error is a short description of the problem.
-pub(crate) type CheckFn =
+pub type CheckFn =
     Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
 /// The registry of a program's tasks, by path, and of its checks, by name. Clones share their
@@ -84,15 +84,15 @@ pub struct Context {
 
 /// Identifies one run of a task.
 #[derive(Clone)]
-pub(in crate::runtime) struct TaskIdentity {
-    pub(in crate::runtime) path: Arc<str>,
-    pub(in crate::runtime) generation: u64,
+pub(crate) struct TaskIdentity {
+    pub(crate) path: Arc<str>,
+    pub(crate) generation: u64,
     /// The names and values of the arguments, if the task is an instance of a template.
-    pub(in crate::runtime) arguments: Arc<Vec<(String, String)>>,
+    pub(crate) arguments: Arc<Vec<(String, String)>>,
 }
 
 /// A message from a task to its worker, like those of sd_notify.
-pub(in crate::runtime) enum Notification {
+pub(crate) enum Notification {
     Ready,
     Alive,
     Status(String),
@@ -100,7 +100,7 @@ pub(in crate::runtime) enum Notification {
 
 /// The callback that receives a task's notifications.
 #[derive(Clone)]
-pub(in crate::runtime) struct Notifier(Arc<dyn Fn(Notification) + Send + Sync>);
+pub(crate) struct Notifier(Arc<dyn Fn(Notification) + Send + Sync>);
 
 impl Tasks {
     /// Registers the function of the task at `path`.
@@ -109,52 +109,52 @@ impl Tasks {
     }
 
     /// Returns whether a function is registered for `path`.
-    pub(crate) fn contains(&self, path: &str) -> bool {
+    pub fn contains(&self, path: &str) -> bool {
         self.0.bodies.locked().contains_key(path)
     }
 
     /// Sets the runtime on which all tasks and checks run.
-    pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
+    pub fn set_runtime(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.runtime.set(runtime);
     }
 
-    pub(crate) fn set_host(&self, host: Host) {
+    pub fn set_host(&self, host: Host) {
         *self.0.host.locked() = Some(host);
     }
 
-    pub(crate) fn set_directory(&self, directory: PathBuf) {
+    pub fn set_directory(&self, directory: PathBuf) {
         let _ = self.0.directory.set(directory);
     }
 
     /// Returns the directory of the program's run state, or `None` in the daemon.
-    pub(in crate::runtime) fn directory(&self) -> Option<&Path> {
+    pub(crate) fn directory(&self) -> Option<&Path> {
         self.0.directory.get().map(PathBuf::as_path)
     }
 
     /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child
     /// has that child's path in front of it.
-    pub(crate) fn add_check(&self, name: &str, check_fn: CheckFn) {
+    pub fn add_check(&self, name: &str, check_fn: CheckFn) {
         self.0.checks.locked().insert(name.into(), check_fn);
     }
 
     /// Returns whether a check is registered under `name`, which is given as for
     /// [`Tasks::add_check`].
-    pub(crate) fn has_check(&self, name: &str) -> bool {
+    pub fn has_check(&self, name: &str) -> bool {
         self.0.checks.locked().contains_key(name)
     }
 
     /// Swaps `body` with the function that is registered for `path`.
-    pub(in crate::runtime) fn exchange_body(&self, path: &str, body: &mut Option<Body>) {
+    pub(crate) fn exchange_body(&self, path: &str, body: &mut Option<Body>) {
         super::branch::exchange_entry(&mut self.0.bodies.locked(), path, body);
     }
 
     /// Swaps `check` with the check that is registered as `name`.
-    pub(in crate::runtime) fn exchange_check(&self, name: &str, check: &mut Option<CheckFn>) {
+    pub(crate) fn exchange_check(&self, name: &str, check: &mut Option<CheckFn>) {
         super::branch::exchange_entry(&mut self.0.checks.locked(), name, check);
     }
 
     /// Returns the function of a task. An instance uses that of its template.
-    pub(in crate::runtime) fn get(&self, path: &str) -> Option<Body> {
+    pub(crate) fn get(&self, path: &str) -> Option<Body> {
         self.0.bodies.locked().get(ChildPath::new(path).planned()).cloned()
     }
 
@@ -170,12 +170,12 @@ impl Tasks {
 
     /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a
     /// global one.
-    pub(in crate::runtime) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
+    pub(crate) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
         self.try_check(path, name).await?
     }
 
     /// Like [`Tasks::run_check`], with an outer error for a check that returned no result.
-    pub(in crate::runtime) async fn try_check(
+    pub(crate) async fn try_check(
         &self,
         path: &str,
         name: &str,
@@ -240,28 +240,28 @@ impl Context {
     }
 
     /// Returns the value of [`Tasks::set_host`].
-    pub(crate) fn host<T: 'static>(&self) -> Option<&T> {
+    pub fn host<T: 'static>(&self) -> Option<&T> {
         self.host.as_deref()?.downcast_ref()
     }
 
     /// Keeps the task's future from being dropped when it is killed. The task must instead wait for
     /// [`Context::aborted`], end whatever it has spawned, and return.
-    pub(crate) fn defer_abort(&self) {
+    pub fn defer_abort(&self) {
         self.run.change(|state| state.defers_abort = true);
     }
 
     /// Notes that a thread does the task's cleanup, so that dropping its future loses nothing.
-    pub(crate) fn clean_up_on_thread(&self) {
+    pub fn clean_up_on_thread(&self) {
         self.run.change(|state| state.cleans_up_on_thread = true);
     }
 
     /// Returns whether the task has been killed.
-    pub(crate) fn is_aborted(&self) -> bool {
+    pub fn is_aborted(&self) -> bool {
         self.run.state().abort
     }
 
     /// Waits until the task is killed.
-    pub(crate) async fn aborted(&self) {
+    pub async fn aborted(&self) {
         self.run.until(|state| state.abort).await;
     }
 
@@ -282,9 +282,7 @@ impl Context {
 }
 
 impl Notifier {
-    pub(in crate::runtime) fn new(
-        callback: impl Fn(Notification) + Send + Sync + 'static,
-    ) -> Notifier {
+    pub(crate) fn new(callback: impl Fn(Notification) + Send + Sync + 'static) -> Notifier {
         Notifier(Arc::new(callback))
     }
 }
@@ -293,7 +291,7 @@ impl Notifier {
 const MAX_CAUSES: usize = 16;
 
 /// Returns an error and its sources.
-pub(crate) fn causes<'a>(
+pub fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| error.source()).take(1 + MAX_CAUSES)
@@ -328,7 +326,7 @@ fn describe_panic(panic: &(dyn Any + Send)) -> String {
 }
 
 /// Returns the message of a panic.
-pub(in crate::runtime) fn panic_message(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".to_owned())
 }

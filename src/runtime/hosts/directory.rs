@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
+use woodward_host::record::format::is_within;
+use woodward_host::record::waits::AwaitedService;
 
-use crate::record::format::is_within;
-use crate::record::waits::AwaitedService;
-use crate::runtime::Handle;
-use crate::runtime::dispatcher::inbox::Input;
+use crate::Handle;
+use crate::dispatcher::inbox::Input;
 
 /// What a host reports about a service that it runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Offer {
+pub struct Offer {
     pub state: OfferState,
     /// Identifies the run of the service among all runs on its node. It is empty while the service
     /// is down.
@@ -66,16 +66,16 @@ pub(crate) struct Offer {
 /// A planned operation that stops a provider. See [`super::stop_order`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Intent {
+pub struct Intent {
     /// The ID of the operation's wait.
-    pub id: String,
+    pub(crate) id: String,
     /// A description, such as `the restart of acs/manager by ana on gas01`.
-    pub operation: String,
+    pub(crate) operation: String,
     /// The life of the provider that the operation ends.
-    pub life: String,
+    pub(crate) life: String,
     /// When the operation was requested, on the same clock as the offer's `ping`.
-    pub since: u64,
-    pub phase: Phase,
+    pub(crate) since: u64,
+    pub(crate) phase: Phase,
 }
 
 /// How far the operation of an [`Intent`] is.
@@ -97,7 +97,7 @@ fn is_zero(number: &u64) -> bool {
 /// The state of a provider.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum OfferState {
+pub enum OfferState {
     Ready,
     /// The provider is about to be stopped, once the dependents that restart with it have stopped.
     Stopping,
@@ -109,31 +109,31 @@ pub(crate) enum OfferState {
 /// What a host reports about one of its external children.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Claim {
+pub struct Claim {
     /// Whether busy services may stop with the provider. Only such a claim answers intents.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub can_be_busy: bool,
+    pub(crate) can_be_busy: bool,
     /// The services that each intent has to wait for, by its ID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub answers: BTreeMap<String, Vec<AwaitedService>>,
+    pub(crate) answers: BTreeMap<String, Vec<AwaitedService>>,
     /// The ID of an intent and `PATH on NODE`, for each service that is still busy after its
     /// `max`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub expired: Vec<(String, String)>,
+    pub(crate) expired: Vec<(String, String)>,
     /// The `ping` of the offer that was last seen.
     #[serde(skip_serializing_if = "is_zero")]
-    pub ping: u64,
+    pub(crate) ping: u64,
     /// The provider's node and life, while services that restart with that life are running.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub uses: Option<(String, String)>,
+    pub(crate) uses: Option<(String, String)>,
     /// Whether those services are being stopped.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub stopping: bool,
+    pub(crate) stopping: bool,
 }
 
 /// A range of keys to watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Topic {
+pub enum Topic {
     /// The offers for this path.
     Providers(String),
     /// The claims on all paths of this tree.
@@ -141,7 +141,7 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    pub(crate) fn prefix(&self) -> String {
+    pub fn prefix(&self) -> String {
         match self {
             Topic::Providers(path) => offer_key(path, ""),
             Topic::Dependents(tree) => format!("dependents/{tree}/"),
@@ -149,36 +149,36 @@ impl Topic {
     }
 }
 
-pub(crate) fn offer_key(path: &str, node: &str) -> String {
+pub fn offer_key(path: &str, node: &str) -> String {
     format!("providers/{path}//{node}")
 }
 
-pub(crate) fn claim_key(provider: &str, node: &str, child: &str) -> String {
+pub fn claim_key(provider: &str, node: &str, child: &str) -> String {
     format!("dependents/{provider}//{node}/{child}")
 }
 
 /// Splits a key of [`Topic::Dependents`], without its prefix, into the provider's path and
 /// `NODE/CHILD`.
-pub(in crate::runtime) fn split_claim_key(tree: &str, key: &str) -> Option<(String, String)> {
+pub(crate) fn split_claim_key(tree: &str, key: &str) -> Option<(String, String)> {
     let whole = format!("{tree}/{key}");
     whole.split_once("//").map(|(path, dependent)| (path.to_owned(), dependent.to_owned()))
 }
 
 /// Everything that this host wants to watch and to write.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Wanted {
+pub struct Wanted {
     pub topics: BTreeSet<Topic>,
     /// The offers by path. Where `cause` is missing, the writer fills it in from the history.
     pub offers: BTreeMap<String, Offer>,
     /// The claims, by the provider's path and the external child's path.
     pub claims: BTreeMap<(String, String), Claim>,
     /// The trees that may have busy dependents on other hosts.
-    pub protected: BTreeSet<String>,
+    pub(crate) protected: BTreeSet<String>,
 }
 
 /// An input to the dispatcher that concerns the directory. Keys do not include the prefix of their
 /// topic.
-pub(crate) enum Update {
+pub enum Update {
     /// This daemon uses etcd under this node name.
     Joined(String),
     /// This daemon does not use etcd.
@@ -200,25 +200,25 @@ pub(crate) enum Update {
 
 impl Handle {
     /// Makes the dispatcher use the directory.
-    pub(in crate::runtime) fn join_directory(&self, node: &str) {
+    pub(crate) fn join_directory(&self, node: &str) {
         let trees = self.plans.load().iter().map(|plan| plan.id().to_owned()).collect();
 
         self.directory.send_modify(|wanted| wanted.protected = trees);
         self.update_directory(Update::Joined(node.to_owned()));
     }
 
-    pub(crate) fn wanted_from_directory(&self) -> watch::Receiver<Wanted> {
+    pub fn wanted_from_directory(&self) -> watch::Receiver<Wanted> {
         self.directory.subscribe()
     }
 
-    pub(crate) fn update_directory(&self, update: Update) {
+    pub fn update_directory(&self, update: Update) {
         self.inbox.post(Input::Directory(Box::new(update)));
     }
 
     /// Notifies the dependents on other hosts that a failover group is about to stop here. The
     /// receiver resolves when they have stopped or have run out of time. Returns `None` if no
     /// host depends on the group.
-    pub(crate) fn stop_dependents_of(&self, group: &str) -> Option<oneshot::Receiver<()>> {
+    pub fn stop_dependents_of(&self, group: &str) -> Option<oneshot::Receiver<()>> {
         let is_provider = self.directory.borrow().offers.keys().any(|path| is_within(path, group));
         if !is_provider {
             return None;

@@ -1,5 +1,5 @@
 //! What spans hosts: failover groups, dependencies through etcd, and the order of stops.
 
-pub(crate) mod directory;
+pub mod directory;
 pub mod groups;
 pub(super) mod stop_order;

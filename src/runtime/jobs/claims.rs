@@ -9,25 +9,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use woodward_model::plan::schedule::Schedule;
+use woodward_model::plan::schedule::ledger::Availability;
+use woodward_model::util::task::spawn;
 
 use super::saved::SavedJob;
-use crate::plan::schedule::Schedule;
-use crate::plan::schedule::ledger::Availability;
-use crate::runtime::dispatcher::inbox::Inbox;
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Inbox;
 
 /// The future result of a request to the store. The error is a clause for an event.
-pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
+pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 
 /// The latest claim of a job.
-pub(crate) struct LastClaim {
-    pub(crate) due: i64,
+pub struct LastClaim {
+    pub due: i64,
     /// Whether this node has made it.
-    pub(crate) is_own: bool,
+    pub is_own: bool,
 }
 
 /// The settled due times of jobs, in a store that all nodes share.
-pub(crate) trait Claims: Send + Sync {
+pub trait Claims: Send + Sync {
     /// Returns the last claim that any node has made for a job.
     fn last(&self, path: &str) -> Pending<Option<LastClaim>>;
 

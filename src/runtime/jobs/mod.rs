@@ -1,13 +1,13 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
-//! The due times come from [`crate::plan::schedule`], and the engine decides whether a job can
+//! The due times come from [`woodward_model::plan::schedule`], and the engine decides whether a job can
 //! start. This module adds the clock, the saved progress ([`saved`]), the results of runs
 //! ([`result`]) and the claims of a failover group ([`claims`]).
 //!
 //! `engine/requests/job.rs` keeps a job idle or running, and never restarts it.
 //! `cluster/job_claims.rs` claims each due time in etcd.
 
-pub(crate) mod claims;
+pub mod claims;
 pub(super) mod result;
 mod saved;
 
@@ -19,22 +19,22 @@ use std::time::Duration;
 
 use woodward_engine::job::JobStatus;
 use woodward_engine::{Engine, PathId};
+use woodward_host::record::Record;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed;
+use woodward_host::record::format::rfc3339;
+use woodward_host::record::state::{Cause, JobState, LastRun, Wanted};
+use woodward_host::record::view::State;
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::schedule::ledger::{Availability, Decision, JobLedger};
+use woodward_model::plan::schedule::{Schedule, Zone};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::dispatcher::inbox::Inbox;
 use super::durable::Durable;
 use super::hosts::groups::Groups;
 use super::plans::running_plan::RunningPlan;
 use super::status::compact_view::CompactRow;
-use crate::plan::ChildPath;
-use crate::plan::schedule::ledger::{Availability, Decision, JobLedger};
-use crate::plan::schedule::{Schedule, Zone};
-use crate::record::Record;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed;
-use crate::record::format::rfc3339;
-use crate::record::state::{Cause, JobState, LastRun, Wanted};
-use crate::record::view::State;
-use crate::util::values::timestamps::Timestamp;
 use claims::SharedProgress;
 use result::LostRun;
 use saved::{JobFiles, SavedJob};
@@ -564,7 +564,7 @@ impl Job {
 
         let (event, text) = match decision {
             Decision::Run(due) if seconds(now) > due + 1 => {
-                let late = crate::util::values::durations::show(Duration::from_secs(
+                let late = woodward_model::util::values::durations::show(Duration::from_secs(
                     seconds(now).abs_diff(*due),
                 ));
                 (

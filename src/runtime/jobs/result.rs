@@ -2,17 +2,17 @@
 //! acted on that job itself.
 
 use woodward_engine::{Engine, Exit, PathId, Reason, What};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::parent;
+use woodward_host::record::state::{Cause, LastRun};
 
 use super::{Job, Jobs};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-use crate::record::format::parent;
-use crate::record::state::{Cause, LastRun};
-use crate::runtime::probes::health::HealthMonitor;
+use crate::probes::health::HealthMonitor;
 
 /// What the dispatcher knows about a job when one of its events is recorded.
-pub(in crate::runtime) struct Situation<'a> {
+pub(crate) struct Situation<'a> {
     /// The cause that its row would show.
     pub cause: Option<&'a Cause>,
     /// Whether an operator has stopped the job itself.
@@ -101,7 +101,7 @@ impl Job {
 
 impl Jobs {
     /// Notes whether the stop signal of a job's run is being held back.
-    pub(in crate::runtime) fn set_spared(&mut self, path: &str, is_spared: bool) {
+    pub(crate) fn set_spared(&mut self, path: &str, is_spared: bool) {
         if let Some(job) = self.by_path.get_mut(path) {
             job.is_spared = is_spared;
         }
@@ -109,7 +109,7 @@ impl Jobs {
 
     /// Notes the result of a run, given an event of the engine. Returns an additional event if the
     /// run has failed, or the schedule is now suspended.
-    pub(in crate::runtime) fn observe(
+    pub(crate) fn observe(
         &mut self,
         what: What,
         line: &FactLine,
@@ -188,11 +188,7 @@ impl Jobs {
 
     /// Charges each run that has just failed to a dependency that fails its health check, once the
     /// checks that the failure has prompted are over. Returns the jobs whose rows have changed.
-    pub(in crate::runtime) fn assign_blame(
-        &mut self,
-        engine: &Engine,
-        health: &HealthMonitor,
-    ) -> Vec<PathId> {
+    pub(crate) fn assign_blame(&mut self, engine: &Engine, health: &HealthMonitor) -> Vec<PathId> {
         let mut changed = Vec::new();
 
         for path in std::mem::take(&mut self.unexplained) {

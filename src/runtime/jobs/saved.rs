@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::events::other_histories;
+use woodward_host::record::state::{LastRun, cause_text};
+use woodward_model::plan::schedule::ledger::JobLedger;
+use woodward_model::plan::schedule::stable_hash;
+use woodward_model::util::input::{READ_TIMEOUT, hang};
 
-use crate::plan::schedule::ledger::JobLedger;
-use crate::plan::schedule::stable_hash;
-use crate::record::events::other_histories;
-use crate::record::state::{LastRun, cause_text};
-use crate::runtime::durable::{Content, Data, Durable, read_json};
-use crate::util::input::{READ_TIMEOUT, hang};
+use crate::durable::{Content, Data, Durable, read_json};
 
 /// The subdirectory of the run state and of the history that has the files.
 const DIRECTORY: &str = "jobs";

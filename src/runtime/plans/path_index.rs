@@ -3,33 +3,33 @@
 
 use std::sync::OnceLock;
 
-use crate::util::sort::StableSort;
+use woodward_model::util::sort::StableSort;
 
 /// The positions of a list of paths, sorted in two ways. Each order is computed when it is first
 /// needed, so a daemon that is never queried pays nothing. It must always be used with the same
 /// paths.
 #[derive(Default)]
-pub(in crate::runtime) struct PathIndex {
+pub(crate) struct PathIndex {
     by_start: OnceLock<Box<[u32]>>,
     by_end: OnceLock<Box<[u32]>>,
 }
 
 /// A list of paths with its index. All results are positions in the list, in ascending order.
-pub(in crate::runtime) struct Paths<'a, F> {
-    pub(in crate::runtime) index: &'a PathIndex,
-    pub(in crate::runtime) count: usize,
+pub(crate) struct Paths<'a, F> {
+    pub(crate) index: &'a PathIndex,
+    pub(crate) count: usize,
     /// Returns the path at a position.
-    pub(in crate::runtime) path_at: F,
+    pub(crate) path_at: F,
 }
 
 impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
     /// Returns the position of `path`.
-    pub(in crate::runtime) fn position(&self, path: &str) -> Option<usize> {
+    pub(crate) fn position(&self, path: &str) -> Option<usize> {
         self.starting_with(path).next().filter(|&at| (self.path_at)(at) == path)
     }
 
     /// Returns the paths at and below `top`. Every path is below the empty path.
-    pub(in crate::runtime) fn within(&self, top: &str) -> Vec<usize> {
+    pub(crate) fn within(&self, top: &str) -> Vec<usize> {
         if top.is_empty() {
             return (0..self.count).collect();
         }
@@ -37,7 +37,7 @@ impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
     }
 
     /// Returns the path that equals `end`, or else all paths whose last components are `end`.
-    pub(in crate::runtime) fn matching(&self, end: &str) -> Vec<usize> {
+    pub(crate) fn matching(&self, end: &str) -> Vec<usize> {
         if let Some(at) = self.position(end) {
             return vec![at];
         }

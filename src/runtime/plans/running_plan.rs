@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use woodward_engine::spec::{self, Children, Kind};
 use woodward_engine::{Key, share};
+use woodward_model::plan::external::External;
+use woodward_model::plan::{Failover, Output, Plan, WorkerPlan};
 
 use super::path_index::{PathIndex, Paths};
-use crate::plan::external::External;
-use crate::plan::{Failover, Output, Plan, WorkerPlan};
 
 /// A plan in compact form. `plan` has no workers and its root has no children, because both are
 /// stored separately.
-pub(in crate::runtime) struct RunningPlan {
+pub(crate) struct RunningPlan {
     plan: Arc<Plan>,
-    pub(in crate::runtime) workers: Vec<WorkerRef>,
+    pub(crate) workers: Vec<WorkerRef>,
     worker_index: PathIndex,
     children: Option<Box<CompactList>>,
 }
 
 impl RunningPlan {
-    pub(in crate::runtime) fn new(mut plan: Plan) -> RunningPlan {
+    pub(crate) fn new(mut plan: Plan) -> RunningPlan {
         super::secrets::remember_plan(&format!("tree {}", plan.tree.id), &plan);
 
         let whole = std::mem::take(&mut plan.workers);
@@ -37,39 +37,39 @@ impl RunningPlan {
         RunningPlan { plan: Arc::new(plan), workers, worker_index: PathIndex::default(), children }
     }
 
-    pub(in crate::runtime) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.plan.tree.id
     }
 
-    pub(in crate::runtime) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.plan.name()
     }
 
-    pub(in crate::runtime) fn secrets(&self) -> &[String] {
+    pub(crate) fn secrets(&self) -> &[String] {
         &self.plan.secrets
     }
 
-    pub(in crate::runtime) fn failover(&self) -> Option<&Failover> {
+    pub(crate) fn failover(&self) -> Option<&Failover> {
         self.plan.failover.as_ref()
     }
 
-    pub(in crate::runtime) fn is_placed_by_pacemaker(&self) -> bool {
+    pub(crate) fn is_placed_by_pacemaker(&self) -> bool {
         self.plan.pacemaker.is_some()
     }
 
     /// Returns the plan without its workers and without the children of its root.
-    pub(in crate::runtime) fn header(&self) -> Arc<Plan> {
+    pub(crate) fn header(&self) -> Arc<Plan> {
         self.plan.clone()
     }
 
     /// Rebuilds the complete plan.
-    pub(in crate::runtime) fn to_plan(&self) -> Plan {
+    pub(crate) fn to_plan(&self) -> Plan {
         let workers = self.workers.iter().map(WorkerRef::to_plan).collect();
         Plan { workers, tree: self.tree(), ..(*self.plan).clone() }
     }
 
     /// Rebuilds the engine's specification of the tree.
-    pub(in crate::runtime) fn tree(&self) -> spec::Tree {
+    pub(crate) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree.clone();
         restore_children(&mut tree.root, self.children.as_deref());
         tree
@@ -77,7 +77,7 @@ impl RunningPlan {
 
     /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For
     /// an instance, that child is its template.
-    pub(in crate::runtime) fn excerpt(&self, path: &str) -> Plan {
+    pub(crate) fn excerpt(&self, path: &str) -> Plan {
         let mut tree = self.plan.tree.clone();
         let mut workers = Vec::new();
         let mut supervisor = &mut tree.root;
@@ -128,19 +128,13 @@ impl RunningPlan {
     }
 
     /// Returns the workers at and below `top`.
-    pub(in crate::runtime) fn workers_within(
-        &self,
-        top: &str,
-    ) -> impl Iterator<Item = &WorkerRef> + use<'_> {
+    pub(crate) fn workers_within(&self, top: &str) -> impl Iterator<Item = &WorkerRef> + use<'_> {
         self.worker_paths().within(top).into_iter().map(|at| &self.workers[at])
     }
 
     /// Returns the worker whose path equals `end`, or else all workers whose last components are
     /// `end`.
-    pub(in crate::runtime) fn workers_matching(
-        &self,
-        end: &str,
-    ) -> impl Iterator<Item = &WorkerRef> + use<'_> {
+    pub(crate) fn workers_matching(&self, end: &str) -> impl Iterator<Item = &WorkerRef> + use<'_> {
         self.worker_paths().matching(end).into_iter().map(|at| &self.workers[at])
     }
 
@@ -228,7 +222,7 @@ fn restore_children(supervisor: &mut spec::Supervisor, compact: Option<&CompactL
 
 /// A shared reference to a worker's plan. It is cheap to clone.
 #[derive(Clone)]
-pub(in crate::runtime) struct WorkerRef {
+pub(crate) struct WorkerRef {
     worker: Arc<CompactWorker>,
     /// Counts the references to the plans of one key, including those from before an apply. It is
     /// `None` for a plan without a key.
@@ -240,18 +234,18 @@ pub(in crate::runtime) struct WorkerRef {
 /// It dereferences to `common`, in which the fields that differ between services are empty. Each of
 /// those is hidden by a field of the same name here. Use [`WorkerRef::to_plan`] to get a complete
 /// [`WorkerPlan`].
-pub(in crate::runtime) struct CompactWorker {
-    pub(in crate::runtime) path: Arc<str>,
-    pub(in crate::runtime) command: Command,
-    pub(in crate::runtime) description: InLabels,
-    pub(in crate::runtime) output: InLabels,
-    pub(in crate::runtime) external: InLabels,
+pub(crate) struct CompactWorker {
+    pub(crate) path: Arc<str>,
+    pub(crate) command: Command,
+    pub(crate) description: InLabels,
+    pub(crate) output: InLabels,
+    pub(crate) external: InLabels,
     labels: Option<Box<Labels>>,
     common: Arc<WorkerPlan>,
 }
 
 /// Stands for a field that is in [`Labels`], so that reading the empty one does not compile.
-pub(in crate::runtime) struct InLabels;
+pub(crate) struct InLabels;
 
 /// The optional fields that usually differ between services, and would therefore prevent sharing.
 struct Labels {
@@ -263,13 +257,13 @@ struct Labels {
 
 impl CompactWorker {
     /// Returns the settings of an external child, or `None` for any other worker.
-    pub(in crate::runtime) fn external(&self) -> Option<&External> {
+    pub(crate) fn external(&self) -> Option<&External> {
         self.labels.as_ref()?.external.as_ref()
     }
 }
 
 /// A command in a single allocation. Each argument is prefixed with its length and a colon.
-pub(in crate::runtime) struct Command(Box<str>);
+pub(crate) struct Command(Box<str>);
 
 impl Command {
     fn new(words: &[String]) -> Command {
@@ -279,7 +273,7 @@ impl Command {
     }
 
     /// Returns the program and its arguments.
-    pub(in crate::runtime) fn to_argv(&self) -> Vec<String> {
+    pub(crate) fn to_argv(&self) -> Vec<String> {
         let mut rest = &*self.0;
         let next = || {
             let (length, word) = rest.split_once(':')?;
@@ -292,7 +286,7 @@ impl Command {
 }
 
 impl WorkerRef {
-    pub(in crate::runtime) fn new(plan: WorkerPlan) -> WorkerRef {
+    pub(crate) fn new(plan: WorkerPlan) -> WorkerRef {
         super::secrets::remember_dynamic(&plan);
         WorkerRef::sharing_with(plan, &mut Vec::new())
     }
@@ -325,7 +319,7 @@ impl WorkerRef {
     }
 
     /// Rebuilds the complete plan.
-    pub(in crate::runtime) fn to_plan(&self) -> WorkerPlan {
+    pub(crate) fn to_plan(&self) -> WorkerPlan {
         let CompactWorker {
             path,
             command,
@@ -348,20 +342,20 @@ impl WorkerRef {
     }
 
     /// Returns whether both refer to the same allocation.
-    pub(in crate::runtime) fn ptr_eq(&self, other: &WorkerRef) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &WorkerRef) -> bool {
         Arc::ptr_eq(&self.worker, &other.worker)
     }
 
     /// Returns this plan as the plan of a key. It continues the reference count of `before`, the
     /// key's previous plan.
-    pub(in crate::runtime) fn for_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
+    pub(crate) fn for_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
         let users = before.and_then(|before| before.users.clone()).unwrap_or_default();
         WorkerRef { worker: self.worker.clone(), users: Some(users) }
     }
 
     /// Returns whether anything besides the worker table refers to this key's plan, such as a
     /// generation or a stopped child.
-    pub(in crate::runtime) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.users.as_ref().is_some_and(|users| Arc::strong_count(users) > 1)
     }
 }
@@ -423,7 +417,8 @@ mod tests {
 
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         std::fs::write(file.path(), text).expect("it can be written");
-        let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
+        let plan =
+            woodward_model::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
         let running = RunningPlan::new(plan.clone());
         let whole = running.to_plan();
         assert_eq!((&whole.tree, &whole.workers), (&plan.tree, &plan.workers));

@@ -4,17 +4,18 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use woodward_model::plan::Plan;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::secrets::hide_value;
+
 use super::set::Set;
-use crate::plan::Plan;
-use crate::runtime::Handle;
-use crate::runtime::apply::{Applier, Refused};
-use crate::runtime::worker::WorkerState;
-use crate::tree::{self, Options};
-use crate::util::secrets::hide_value;
+use crate::Handle;
+use crate::apply::{Applier, Refused};
+use crate::worker::WorkerState;
 
 /// Limits that have been written ahead of their plan. Dropping this writes the limits of the
 /// service's current plan, which restores the old ones if the change was refused.
-pub(in crate::runtime) struct TrialLimits(Arc<WorkerState>);
+pub(crate) struct TrialLimits(Arc<WorkerState>);
 
 impl Drop for TrialLimits {
     fn drop(&mut self) {
@@ -26,7 +27,7 @@ impl Applier<'_> {
     /// Gives a running service its limits from `plan` and reads them back, so that a limit which
     /// Linux does not enforce is neither applied nor saved. Returns `None` if the service is
     /// not running.
-    pub(in crate::runtime) async fn try_limits(
+    pub(crate) async fn try_limits(
         &self,
         set: &Set,
         plan: &Plan,
@@ -59,14 +60,14 @@ impl Applier<'_> {
 impl Handle {
     /// Returns the command that an outdated generation was started with, if it is known. Its
     /// secrets are masked.
-    pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
+    pub fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
         self.applied.load().command_of(generation).map(<[String]>::to_vec)
     }
 
     /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. It leaves out what
     /// the files compute from other variables, and their lists, which are building blocks of
     /// commands and children. This parses the tree again, which is slow for a large one.
-    pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
+    pub fn running_variables(&self, tree: &str) -> Vec<String> {
         let applied = self.applied.load_full();
         let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
             return Vec::new();

@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::os::own_environment;
-use crate::plan::{Plan, WorkerPlan};
-use crate::tree::{named_secrets, secrets_in_variable};
-use crate::util::secrets::collection::remember;
-use crate::util::secrets::distinct_in_arguments;
+use woodward_host::os::own_environment;
+use woodward_model::plan::{Plan, WorkerPlan};
+use woodward_model::tree::{named_secrets, secrets_in_variable};
+use woodward_model::util::secrets::collection::remember;
+use woodward_model::util::secrets::distinct_in_arguments;
 
 /// Remembers the secrets that the services and commands of a plan can print.
-pub(in crate::runtime) fn remember_plan(source: &str, plan: &Plan) {
+pub(crate) fn remember_plan(source: &str, plan: &Plan) {
     let mut secrets = of_workers(&plan.workers);
     secrets.extend_from_slice(&plan.secrets);
     secrets.extend(own_environment().flat_map(|(name, value)| named_secrets(&name, &value)));
@@ -38,7 +38,8 @@ fn of_workers(workers: &[WorkerPlan]) -> Vec<String> {
 /// Remembers the secrets of a dynamic child, or of an instance with arguments. Such children come
 /// and go without end, so all of one supervisor count as versions of one source, and a child that
 /// fails is remembered again.
-pub(in crate::runtime) fn remember_dynamic(worker: &WorkerPlan) {
-    let supervisor = crate::plan::ChildPath::new(&worker.path).parent().unwrap_or_default();
+pub(crate) fn remember_dynamic(worker: &WorkerPlan) {
+    let supervisor =
+        woodward_model::plan::ChildPath::new(&worker.path).parent().unwrap_or_default();
     remember(&format!("children of {supervisor}"), &of_workers(std::slice::from_ref(worker)));
 }

@@ -8,13 +8,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
-
-use crate::os::own_process::umask;
-use crate::plan::resources::LIMITS;
-use crate::plan::{Plan, diff};
-use crate::util::atomic_file;
-use crate::util::input::{READ_TIMEOUT, hang};
-use crate::util::sort::StableSort;
+use woodward_host::os::own_process::umask;
+use woodward_model::plan::resources::LIMITS;
+use woodward_model::plan::{Plan, diff};
+use woodward_model::util::atomic_file;
+use woodward_model::util::input::{READ_TIMEOUT, hang};
+use woodward_model::util::sort::StableSort;
 
 /// A request to change the limits of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +28,7 @@ pub struct Set {
 
 /// A limit that has been set or reset.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::runtime) struct LimitChange {
+pub(crate) struct LimitChange {
     pub path: String,
     pub key: &'static str,
     /// The new value, or `None` if the value in the tree file applies again.
@@ -37,13 +36,13 @@ pub(in crate::runtime) struct LimitChange {
 }
 
 /// Returns the path of the override layer of a tree file.
-pub fn layer_of(file: &Path) -> PathBuf {
-    file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
+pub(crate) fn layer_of(file: &Path) -> PathBuf {
+    file.with_extension("d").join(woodward_model::tree::OVERRIDE_LAYER)
 }
 
 /// Writes a layer. It is one of the user's tree files, so it follows the umask that woodward was
 /// started with.
-pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Result<()> {
+pub(crate) fn write_layer(file: &Path, text: &[u8]) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or(Path::new("/"));
     if !directory.is_dir() {
         atomic_file::create_directory(directory, 0o777)?;
@@ -60,7 +59,7 @@ pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Resu
 
 /// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the
 /// file system.
-pub(in crate::runtime) fn probe_layer(file: &Path, text: String) -> Result<(), String> {
+pub(crate) fn probe_layer(file: &Path, text: String) -> Result<(), String> {
     let layer = layer_of(file);
     hang::within(&layer, READ_TIMEOUT, move |layer| atomic_file::probe(layer, text.as_bytes())).map_err(|error| {
         let layer = layer.display();
@@ -69,7 +68,7 @@ pub(in crate::runtime) fn probe_layer(file: &Path, text: String) -> Result<(), S
 }
 
 /// Returns the text of `layer` with the change applied, or the reason why that is not possible.
-pub fn put(layer: &str, set: &Set) -> Result<String, String> {
+pub(crate) fn put(layer: &str, set: &Set) -> Result<String, String> {
     let known: Vec<&str> = LIMITS.iter().map(|limit| limit.key).collect();
     if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
         return Err(format!(
@@ -124,11 +123,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
 
 /// Fails unless saving `layer` in a failover group would only remove limits from the `saved` layer.
 /// A saved limit is on one node, and would stay behind when the group moves.
-pub(in crate::runtime) fn check_save_in_group(
-    saved: &str,
-    layer: &str,
-    set: &Set,
-) -> Result<(), String> {
+pub(crate) fn check_save_in_group(saved: &str, layer: &str, set: &Set) -> Result<(), String> {
     if set.values.iter().any(|(_, value)| !value.is_empty()) {
         return Err(
             "it is in a failover group, and a saved limit would stay behind when the group moves; nothing was changed\n\
@@ -160,7 +155,7 @@ fn prune(table: &mut Table) {
 }
 
 /// Returns the keys of the child at `path` whose values differ between two layers.
-pub(in crate::runtime) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
+pub(crate) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
     let (one, other) = (child_of(one, path), child_of(other, path));
     let mut keys: Vec<String> = one.keys().chain(other.keys()).cloned().collect();
     keys.retain(|key| one.get(key) != other.get(key));
@@ -192,14 +187,14 @@ fn limits(layer: &str, tree: &str) -> BTreeMap<(String, &'static str), String> {
 }
 
 /// Returns the paths for which a layer of `tree` has limits.
-pub(in crate::runtime) fn limited_paths(layer: &str, tree: &str) -> Vec<String> {
+pub(crate) fn limited_paths(layer: &str, tree: &str) -> Vec<String> {
     let mut paths: Vec<String> = limits(layer, tree).into_keys().map(|(path, _)| path).collect();
     paths.dedup();
     paths
 }
 
 /// Returns a layer without the limits of `paths`.
-pub(in crate::runtime) fn without(layer: &str, paths: &[String]) -> String {
+pub(crate) fn without(layer: &str, paths: &[String]) -> String {
     let mut layer = layer.to_owned();
     for path in paths {
         let values = LIMITS.iter().map(|limit| (limit.key.to_owned(), String::new())).collect();
@@ -211,7 +206,7 @@ pub(in crate::runtime) fn without(layer: &str, paths: &[String]) -> String {
 }
 
 /// Returns how the limits of `tree` change when the layer `new` replaces `old`.
-pub(in crate::runtime) fn changes(old: &str, new: &str, tree: &str) -> Vec<LimitChange> {
+pub(crate) fn changes(old: &str, new: &str, tree: &str) -> Vec<LimitChange> {
     let mut old = limits(old, tree);
     let mut changes = Vec::new();
     for (limit, value) in limits(new, tree) {
@@ -240,7 +235,7 @@ fn child_of(layer: &str, path: &str) -> Table {
 
 /// Returns whether the plans differ only in the child at `path`. That is not so if the child is
 /// generated, for example by `each`, because a layer cannot address it.
-pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
+pub(crate) fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
     old.workers.len() == new.workers.len()
         && old.workers.iter().zip(&new.workers).all(|(old, new)| {
             // Any key of the child may differ, because a limit becomes an rlimit where its
@@ -250,7 +245,7 @@ pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
 }
 
 /// Returns whether the new limits of the child at `path` take effect only after a restart.
-pub fn restarts(old: &Plan, new: &Plan, path: &str) -> bool {
+pub(crate) fn restarts(old: &Plan, new: &Plan, path: &str) -> bool {
     let find = |plan: &'_ Plan| plan.workers.iter().position(|worker| worker.path == path);
     match (find(old), find(new)) {
         (Some(was), Some(is)) => !diff::is_same(&old.workers[was], &new.workers[is]),

@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::{Key, Reason, share, spec, view};
+use woodward_model::plan::{ChildPath, KillMode, WorkerPlan, diff};
+use woodward_model::util::hash::FastMap;
 
 use super::running_plan::{RunningPlan, WorkerRef};
-use crate::plan::{ChildPath, KillMode, WorkerPlan, diff};
-use crate::runtime::embedding::branch::{exchange_entry, renumber_all};
-use crate::util::hash::FastMap;
+use crate::embedding::branch::{exchange_entry, renumber_all};
 
 /// All workers that can be started, by key, and all supervisors, by path.
 #[derive(Default)]
-pub(in crate::runtime) struct WorkerTable {
+pub(crate) struct WorkerTable {
     workers: Vec<WorkerEntry>,
     supervisors: FastMap<Box<str>, RestartBudget>,
     /// For each child with dependencies, the IDs in its `after` list.
@@ -39,7 +39,7 @@ pub(in crate::runtime) struct WorkerTable {
 
 /// What the table stores under one path, apart from its plans.
 #[derive(Default)]
-pub(in crate::runtime) struct PathEntries {
+pub(crate) struct PathEntries {
     budget: Option<RestartBudget>,
     after: Option<Vec<String>>,
     template: Option<(String, Key)>,
@@ -47,7 +47,7 @@ pub(in crate::runtime) struct PathEntries {
 
 impl PathEntries {
     /// Returns entries that have only the template of `child`, if it is a pool.
-    pub(in crate::runtime) fn of_template_in(child: &spec::Child) -> PathEntries {
+    pub(crate) fn of_template_in(child: &spec::Child) -> PathEntries {
         let mut entries = PathEntries::default();
         if let spec::Kind::Supervisor(supervisor) = &child.kind
             && let spec::Children::Template(template) = &supervisor.children
@@ -61,11 +61,11 @@ impl PathEntries {
 
 /// A path that an apply has removed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::runtime) struct Unplanned {
-    pub(in crate::runtime) path: Arc<str>,
-    pub(in crate::runtime) is_supervisor: bool,
+pub(crate) struct Unplanned {
+    pub(crate) path: Arc<str>,
+    pub(crate) is_supervisor: bool,
     /// Whether processes may have outlived the service.
-    pub(in crate::runtime) spares_processes: bool,
+    pub(crate) spares_processes: bool,
 }
 
 #[derive(Default)]
@@ -80,35 +80,35 @@ struct PlannedPath {
 
 /// A plan together with the keys that are assigned to its workers.
 #[derive(Clone)]
-pub(in crate::runtime) struct KeyedPlan {
+pub(crate) struct KeyedPlan {
     plan: Arc<RunningPlan>,
     keys: Vec<Key>,
 }
 
 /// The data for one key.
-pub(in crate::runtime) struct WorkerEntry {
-    pub(in crate::runtime) plan: WorkerRef,
+pub(crate) struct WorkerEntry {
+    pub(crate) plan: WorkerRef,
     policy: Arc<WorkerPolicy>,
     /// The arguments, if this is an instance of a template.
-    pub(in crate::runtime) arguments: Box<[(String, String)]>,
+    pub(crate) arguments: Box<[(String, String)]>,
     retention: Retention,
 }
 
 /// The parts of the engine's specification of a worker that the runtime also needs. Workers with
 /// equal values share one copy.
 #[derive(PartialEq)]
-pub(in crate::runtime) struct WorkerPolicy {
+pub(crate) struct WorkerPolicy {
     /// The worker's own restart budget, if it has one.
-    pub(in crate::runtime) limit: Option<RestartBudget>,
+    pub(crate) limit: Option<RestartBudget>,
     /// The shutdown timeout, or `None` for no limit.
-    pub(in crate::runtime) shutdown: Option<Duration>,
+    pub(crate) shutdown: Option<Duration>,
     /// The readiness timeout.
-    pub(in crate::runtime) within: Option<Duration>,
+    pub(crate) within: Option<Duration>,
     /// How long the worker must stay ready before it counts as up.
-    pub(in crate::runtime) settle: Duration,
-    pub(in crate::runtime) restart: spec::Restart,
+    pub(crate) settle: Duration,
+    pub(crate) restart: spec::Restart,
     /// The statuses that count as success, in addition to code 0.
-    pub(in crate::runtime) success: Vec<spec::Status>,
+    pub(crate) success: Vec<spec::Status>,
 }
 
 impl Default for WorkerPolicy {
@@ -146,29 +146,29 @@ enum Retention {
 
 /// A restart budget. For a supervisor, it also has the strategy and the start order.
 #[derive(Clone, Copy, PartialEq)]
-pub(in crate::runtime) struct RestartBudget {
-    pub(in crate::runtime) strategy: Option<spec::Strategy>,
-    pub(in crate::runtime) by_dependencies: bool,
-    pub(in crate::runtime) intensity: u32,
-    pub(in crate::runtime) period: u32,
-    pub(in crate::runtime) exhausted: spec::Exhausted,
+pub(crate) struct RestartBudget {
+    pub(crate) strategy: Option<spec::Strategy>,
+    pub(crate) by_dependencies: bool,
+    pub(crate) intensity: u32,
+    pub(crate) period: u32,
+    pub(crate) exhausted: spec::Exhausted,
 }
 
 impl WorkerTable {
     /// Adds a plan and assigns its keys.
-    pub(in crate::runtime) fn add(&mut self, plan: Arc<RunningPlan>) {
+    pub(crate) fn add(&mut self, plan: Arc<RunningPlan>) {
         let renewal = self.assign_keys(plan, |_| false);
         self.commit(renewal);
     }
 
     /// Returns the trees of all plans, with the keys that the engine needs.
-    pub(in crate::runtime) fn trees(&self) -> Vec<spec::Tree> {
+    pub(crate) fn trees(&self) -> Vec<spec::Tree> {
         self.plans.iter().map(KeyedPlan::tree).collect()
     }
 
     /// Chooses keys for the workers of a plan, without changing the table. A worker for which
     /// `fresh` returns `true` gets a different key even if it is unchanged.
-    pub(in crate::runtime) fn assign_keys(
+    pub(crate) fn assign_keys(
         &self,
         plan: Arc<RunningPlan>,
         fresh: impl Fn(&WorkerRef) -> bool,
@@ -191,7 +191,7 @@ impl WorkerTable {
     }
 
     /// Makes this the current plan of its tree.
-    pub(in crate::runtime) fn commit(&mut self, renewal: KeyedPlan) {
+    pub(crate) fn commit(&mut self, renewal: KeyedPlan) {
         let KeyedPlan { plan, keys } = &renewal;
         let before = self.unplan(plan.id());
         for (worker, key) in plan.workers.iter().zip(keys) {
@@ -219,7 +219,7 @@ impl WorkerTable {
     }
 
     /// Removes the plan of a tree.
-    pub(in crate::runtime) fn remove(&mut self, tree: &str) {
+    pub(crate) fn remove(&mut self, tree: &str) {
         let gone = self.unplan(tree);
         self.unplanned.extend(gone);
         self.plans.retain(|old| old.plan.id() != tree);
@@ -248,18 +248,18 @@ impl WorkerTable {
     }
 
     /// Returns the paths that have left the plans since the last call.
-    pub(in crate::runtime) fn take_unplanned(&mut self) -> Vec<Unplanned> {
+    pub(crate) fn take_unplanned(&mut self) -> Vec<Unplanned> {
         std::mem::take(&mut self.unplanned)
     }
 
     /// Returns whether a current plan has a worker or a supervisor at `path`.
-    pub(in crate::runtime) fn is_planned(&self, path: &str) -> bool {
+    pub(crate) fn is_planned(&self, path: &str) -> bool {
         self.find(path).is_some() || self.supervisors.contains_key(path)
     }
 
     /// Frees the keys of a removed path. Returns `false` and keeps them if one is still in use, as
     /// by an instance of a template.
-    pub(in crate::runtime) fn forget(&mut self, path: &str) -> bool {
+    pub(crate) fn forget(&mut self, path: &str) -> bool {
         if self.paths.get(path).is_some_and(|path| path.keys.iter().any(|key| self.is_used(*key))) {
             return false;
         }
@@ -297,7 +297,7 @@ impl WorkerTable {
     }
 
     /// Adds a worker from an earlier plan that is still running, and returns its key.
-    pub(in crate::runtime) fn add_former_plan(&mut self, worker: WorkerPlan) -> Key {
+    pub(crate) fn add_former_plan(&mut self, worker: WorkerPlan) -> Key {
         self.insert(WorkerEntry {
             retention: Retention::AwaitingUse,
             ..WorkerEntry::new(&WorkerRef::new(worker))
@@ -339,12 +339,12 @@ impl WorkerTable {
     }
 
     /// Returns the IDs of the siblings that a child starts after.
-    pub(in crate::runtime) fn after(&self, path: &str) -> &[String] {
+    pub(crate) fn after(&self, path: &str) -> &[String] {
         self.after.get(path).map_or(&[], Vec::as_slice)
     }
 
     /// Records the restart budgets, dependencies and policies of a child and all its descendants.
-    pub(in crate::runtime) fn index_child(
+    pub(crate) fn index_child(
         &mut self,
         above: &str,
         child: &spec::Child,
@@ -390,7 +390,7 @@ impl WorkerTable {
     }
 
     /// Adds an instance of the template with the key `template`, and returns the instance's key.
-    pub(in crate::runtime) fn add_instance(
+    pub(crate) fn add_instance(
         &mut self,
         template: Key,
         plan: WorkerPlan,
@@ -407,7 +407,7 @@ impl WorkerTable {
     }
 
     /// Frees the plan of a removed instance, and makes its key available for reuse.
-    pub(in crate::runtime) fn remove_instance(&mut self, key: Key) {
+    pub(crate) fn remove_instance(&mut self, key: Key) {
         let at = key.0 as usize;
         if let Some(entry) = self.workers.get_mut(at) {
             *entry = WorkerEntry::new(&WorkerRef::new(WorkerPlan::default()));
@@ -417,14 +417,14 @@ impl WorkerTable {
 
     /// Frees the key of a removed instance. After a panic without a state log, an instance may have
     /// run under the key of its template, which stays.
-    pub(in crate::runtime) fn free_instance(&mut self, key: Key) {
+    pub(crate) fn free_instance(&mut self, key: Key) {
         if self.worker(key).is_some_and(|entry| entry.retention != Retention::Permanent) {
             self.remove_instance(key);
         }
     }
 
     /// Adds the workers of a subtree that a program has defined, and returns their keys.
-    pub(in crate::runtime) fn add_unplanned(&mut self, workers: Vec<WorkerPlan>) -> Vec<Key> {
+    pub(crate) fn add_unplanned(&mut self, workers: Vec<WorkerPlan>) -> Vec<Key> {
         // The empty path marks a worker as not planned, so that its data is dropped when it is
         // removed.
         workers
@@ -435,14 +435,14 @@ impl WorkerTable {
     }
 
     /// Swaps `entries` with those of `path`.
-    pub(in crate::runtime) fn exchange(&mut self, path: &str, entries: &mut PathEntries) {
+    pub(crate) fn exchange(&mut self, path: &str, entries: &mut PathEntries) {
         exchange_entry(&mut self.supervisors, path, &mut entries.budget);
         exchange_entry(&mut self.after, path, &mut entries.after);
         exchange_entry(&mut self.added_templates, path, &mut entries.template);
     }
 
     /// Returns the key and plan of the template of the `simple_one_for_one` supervisor at `path`.
-    pub(in crate::runtime) fn template(&self, path: &str) -> Option<(Key, WorkerPlan)> {
+    pub(crate) fn template(&self, path: &str) -> Option<(Key, WorkerPlan)> {
         if let Some((id, key)) = self.added_templates.get(path) {
             let plan =
                 WorkerPlan { path: format!("{path}/{id}"), ..self.worker(*key)?.plan.to_plan() };
@@ -458,36 +458,36 @@ impl WorkerTable {
     }
 
     /// Returns the current plan of every worker.
-    pub(in crate::runtime) fn plans(&self) -> impl Iterator<Item = &WorkerRef> {
+    pub(crate) fn plans(&self) -> impl Iterator<Item = &WorkerRef> {
         let planned = self.paths.values().filter(|path| path.planned);
         planned.filter_map(|path| Some(&self.worker(*path.keys.last()?)?.plan))
     }
 
     /// Returns the key of the worker that is currently planned at `path`.
-    pub(in crate::runtime) fn find(&self, path: &str) -> Option<Key> {
+    pub(crate) fn find(&self, path: &str) -> Option<Key> {
         self.paths.get(path).filter(|path| path.planned)?.keys.last().copied()
     }
 
     /// Returns whether a current or earlier plan assigned this key to this path.
-    pub(in crate::runtime) fn is_key_of_path(&self, path: &str, key: Key) -> bool {
+    pub(crate) fn is_key_of_path(&self, path: &str, key: Key) -> bool {
         self.paths.get(path).is_some_and(|path| path.keys.contains(&key))
     }
 
     /// Replaces the plan of an instance that keeps running.
-    pub(in crate::runtime) fn replan_instance(&mut self, key: Key, plan: WorkerPlan) {
+    pub(crate) fn replan_instance(&mut self, key: Key, plan: WorkerPlan) {
         if let Some(entry) = self.workers.get_mut(key.0 as usize) {
             entry.replan(&WorkerRef::new(plan));
         }
     }
 
     /// Returns the entry for a key.
-    pub(in crate::runtime) fn worker(&self, key: Key) -> Option<&WorkerEntry> {
+    pub(crate) fn worker(&self, key: Key) -> Option<&WorkerEntry> {
         self.workers.get(key.0 as usize)
     }
 
     /// Returns whether a worker is down because it exited normally and its restart type does not
     /// restart it.
-    pub(in crate::runtime) fn has_completed(&self, row: &view::Row) -> bool {
+    pub(crate) fn has_completed(&self, row: &view::Row) -> bool {
         let stays = row
             .key
             .and_then(|key| self.worker(key))
@@ -500,20 +500,20 @@ impl WorkerTable {
     }
 
     /// Returns the restart budget of the supervisor at `path`.
-    pub(in crate::runtime) fn supervisor_budget(&self, path: &str) -> Option<RestartBudget> {
+    pub(crate) fn supervisor_budget(&self, path: &str) -> Option<RestartBudget> {
         self.supervisors.get(path).copied()
     }
 }
 
 impl KeyedPlan {
     /// Returns the engine's specification of the tree, with the assigned keys.
-    pub(in crate::runtime) fn tree(&self) -> spec::Tree {
+    pub(crate) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree();
         renumber_all(&mut tree.root, &self.keys);
         tree
     }
 
-    pub(in crate::runtime) fn plan(&self) -> &Arc<RunningPlan> {
+    pub(crate) fn plan(&self) -> &Arc<RunningPlan> {
         &self.plan
     }
 }
@@ -546,7 +546,8 @@ mod tests {
     fn plan(text: &str) -> Arc<RunningPlan> {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         std::fs::write(file.path(), text).expect("it can be written");
-        let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
+        let plan =
+            woodward_model::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
         Arc::new(RunningPlan::new(plan))
     }
 

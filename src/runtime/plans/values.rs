@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::{ChildPath, Plan};
+use woodward_model::tree::named_files::{ChangedPath, Recorded};
+use woodward_model::tree::{ChildKeys, TreeKeys, WrittenKey};
+use woodward_model::util::secrets::{HIDDEN, hide, hide_key};
+use woodward_model::util::sort::{CollectMap, StableSort};
 
-use crate::plan::{ChildPath, Plan};
-use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::tree::named_files::{ChangedPath, Recorded};
-use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
-use crate::util::secrets::{HIDDEN, hide, hide_key};
-use crate::util::sort::{CollectMap, StableSort};
+use crate::apply::{Forecast, PathForecast, What};
 
 /// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub struct ChangedValue {
 
 impl ChangedValue {
     /// Returns the path of the named file whose checksums these are, if they are.
-    pub(crate) fn file(&self) -> Option<&str> {
+    pub fn file(&self) -> Option<&str> {
         self.key.strip_prefix("files.")
     }
 }
@@ -38,7 +38,7 @@ type Keys<'w> = BTreeMap<&'w str, &'w WrittenKey>;
 
 /// Adds the old and new values to a preview, and with `has_locations` also the locations in the new
 /// files.
-pub(in crate::runtime) fn explain(
+pub(crate) fn explain(
     forecast: &mut Forecast,
     old: &TreeKeys,
     new: &TreeKeys,
@@ -71,7 +71,7 @@ pub(in crate::runtime) fn explain(
 }
 
 /// Adds one changed file of each service to a preview, with its checksums, as the key `files.PATH`.
-pub(in crate::runtime) fn name_changed_files(
+pub(crate) fn name_changed_files(
     forecast: &mut Forecast,
     plan: &Plan,
     old: &Recorded,
@@ -113,7 +113,7 @@ fn by_name(written: &[WrittenKey]) -> Keys<'_> {
 
 /// Returns each key that differs between two trees, with its path. A child that only one tree has
 /// is listed by its `id`.
-pub(in crate::runtime) fn between(old: &TreeKeys, new: &TreeKeys) -> Vec<(String, ChangedValue)> {
+pub(crate) fn between(old: &TreeKeys, new: &TreeKeys) -> Vec<(String, ChangedValue)> {
     let (old_children, new_children) = (old.by_path(), new.by_path());
     let paths = old_children.iter().chain(&new_children).collect_map();
     let masks_alike = old.masks_like(new);

@@ -1,6 +1,6 @@
 //! Finds out whether a service is ready, healthy or busy.
 
-pub(crate) mod busy;
-pub(crate) mod health;
-pub(crate) mod output;
-pub(crate) mod readiness;
+pub mod busy;
+pub mod health;
+pub mod output;
+pub mod readiness;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
+use woodward_model::util::secrets::collection::hide_output;
 
-use crate::runtime::command::read_buffered;
-use crate::util::secrets::collection::hide_output;
+use crate::command::read_buffered;
 
 /// How many bytes from the end of the output are kept. With a final newline, they still fit into
 /// one atomic write to a pipe.
@@ -21,18 +21,18 @@ const MAX_QUOTED_CHARS: usize = 200;
 
 /// The output of one run. Dropping it writes the output to the log, so a probe that timed out is
 /// logged too.
-pub(crate) struct ProbeOutput {
+pub struct ProbeOutput {
     reader: pipe::Receiver,
     bytes: Vec<u8>,
     log: Option<Arc<OwnedFd>>,
     /// Whether the standard error of this process is the service's log, as it is in a unit.
-    pub(crate) logs_to_stderr: bool,
+    pub logs_to_stderr: bool,
 }
 
 impl ProbeOutput {
     /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own
     /// output pipe.
-    pub(crate) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
+    pub fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
         let (reader, writer) = io::pipe()?;
         let writer = File::from(OwnedFd::from(writer));
         // A probe that runs as another user must be able to open /dev/stdout.
@@ -45,7 +45,7 @@ impl ProbeOutput {
     }
 
     /// Reads the output until `exit` resolves, so that a full pipe never blocks the probe.
-    pub(crate) async fn read_until<T>(&mut self, exit: impl Future<Output = T>) -> T {
+    pub async fn read_until<T>(&mut self, exit: impl Future<Output = T>) -> T {
         let read = async {
             while let Ok(1..) = self.reader.read_buf(&mut self.bytes).await {
                 self.trim();
@@ -60,18 +60,18 @@ impl ProbeOutput {
     }
 
     /// Discards the output of a probe that succeeded.
-    pub(crate) fn discard(mut self) {
+    pub fn discard(mut self) {
         self.log = None;
         self.logs_to_stderr = false;
     }
 
     /// Returns the last line that is not blank, with its secrets masked.
-    pub(crate) fn last_line(&mut self) -> Option<String> {
+    pub fn last_line(&mut self) -> Option<String> {
         self.read_rest();
         let text = String::from_utf8_lossy(&self.bytes);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
         Some(
-            crate::record::format::printable(&hide_output(line))
+            woodward_host::record::format::printable(&hide_output(line))
                 .chars()
                 .take(MAX_QUOTED_CHARS)
                 .collect(),

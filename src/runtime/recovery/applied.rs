@@ -10,8 +10,8 @@
 //! same command line. Otherwise it reads the files on disk with that run's environment and host
 //! name, and restarts the services whose configuration differs.
 
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod migration;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,27 +19,27 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::{Found, clock, environment_of};
+use woodward_model::import::supervisord::direct::Programs;
+use woodward_model::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
+use woodward_model::safe_path;
+use woodward_model::tree::named_files::Recorded;
+use woodward_model::tree::syntax::files::{Files, Seen};
+use woodward_model::tree::{self, Options};
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::encoding::{from_path, to_path};
 
 use super::boot::InvalidTree;
 use super::environment::{RunEnvironment, Unrecovered};
-use crate::import::supervisord::direct::Programs;
-use crate::os::{Found, clock, environment_of};
-use crate::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
-use crate::runtime::changes::store::{self, Snapshot};
-use crate::runtime::plans::set;
-use crate::safe_path;
-use crate::tree::named_files::Recorded;
-use crate::tree::syntax::files::{Files, Seen};
-use crate::tree::{self, Options};
-use crate::util::atomic_file;
-use crate::util::report::print_stderr;
-use crate::util::sort::CollectMap;
-use crate::util::values::encoding::{from_path, to_path};
+use crate::changes::store::{self, Snapshot};
+use crate::plans::set;
 
 const FILE: &str = "applied.json";
 /// The copy of the settings for the next daemon. It contains secrets, such as the key in a
 /// webhook's URL.
-pub(crate) const SETTINGS_FILE: &str = "settings.json";
+pub const SETTINGS_FILE: &str = "settings.json";
 
 /// The file and variables from which a tree is read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct Source {
 
 /// The trees that `woodward run` was told to start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct StartCommand {
+pub struct StartCommand {
     /// The absolute paths of the tree files.
     pub files: Vec<PathBuf>,
     /// The `trees` directory, if the files are all those in it.
@@ -64,7 +64,7 @@ pub(crate) struct StartCommand {
 
 /// The latest start of a service, if its named files were not those of the revision in effect.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::runtime) struct OtherFiles {
+pub(crate) struct OtherFiles {
     pub generation: u64,
     /// A named path that differed, for people.
     pub at: String,
@@ -119,7 +119,7 @@ pub struct Applied {
     before: Option<Box<migration::UndoState>>,
     /// The trees that this run was meant to start and could not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) invalid: Vec<InvalidTree>,
+    pub invalid: Vec<InvalidTree>,
     /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
     /// The generations that 0.10 has started, and that have therefore inherited all variables
@@ -132,10 +132,10 @@ pub struct Applied {
     /// The finished one-shots that an apply runs again, each with the generation of its earlier
     /// run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::runtime) reruns: BTreeMap<String, u64>,
+    pub(crate) reruns: BTreeMap<String, u64>,
     /// The services that were last started from other files, by path.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::runtime) other_files: BTreeMap<String, OtherFiles>,
+    pub(crate) other_files: BTreeMap<String, OtherFiles>,
     #[serde(skip)]
     run: Option<PathBuf>,
     /// The plans that an earlier run had for the services whose plan is now different.
@@ -178,7 +178,7 @@ impl Applied {
 
     /// Creates a value for a tree that was not read from files. `former` holds the services that
     /// are running with a different definition.
-    pub(crate) fn with_former_plans(former: BTreeMap<String, WorkerPlan>) -> Applied {
+    pub fn with_former_plans(former: BTreeMap<String, WorkerPlan>) -> Applied {
         Applied { former, ..Applied::default() }
     }
 
@@ -213,7 +213,7 @@ impl Applied {
 
     /// Returns the plan that an adopted generation is running, or `None` if the generation is up to
     /// date.
-    pub(in crate::runtime) fn former_plan(
+    pub(crate) fn former_plan(
         &self,
         path: &str,
         generation: u64,
@@ -241,7 +241,7 @@ impl Applied {
 
     /// Completes the environment of a run that this daemon continues, from its `own` and from the
     /// services that it has `found` running.
-    pub(crate) fn resume_environment(
+    pub fn resume_environment(
         &mut self,
         own: &BTreeMap<String, String>,
         found: &[Found],
@@ -283,7 +283,7 @@ impl Applied {
 
     /// Notes which of the `found` generations 0.10 has started. That is all of them if the previous
     /// daemon `had_earlier_defaults`.
-    pub(crate) fn note_inheriting(&mut self, found: &[Found], had_earlier_defaults: bool) {
+    pub fn note_inheriting(&mut self, found: &[Found], had_earlier_defaults: bool) {
         let mut generations = BTreeSet::new();
         generations.extend(found.iter().map(|process| process.generation));
         if !had_earlier_defaults {
@@ -293,7 +293,7 @@ impl Applied {
     }
 
     /// Returns the variables that an adopted generation has inherited beyond those of its `plan`.
-    pub(in crate::runtime) fn inherited_beyond(
+    pub(crate) fn inherited_beyond(
         &self,
         generation: u64,
         plan: &WorkerPlan,
@@ -306,7 +306,7 @@ impl Applied {
     }
 
     /// Returns a warning about the variables that services with another user do not inherit.
-    pub(crate) fn describe_withheld_variables(&self) -> Option<String> {
+    pub fn describe_withheld_variables(&self) -> Option<String> {
         self.environment.describe_withheld(self.workers().values())
     }
 
@@ -318,26 +318,26 @@ impl Applied {
 
     /// Returns whether a daemon of 0.10 wrote this configuration, so that its services were started
     /// with the defaults of that release.
-    pub(crate) fn has_earlier_defaults(&self) -> bool {
+    pub fn has_earlier_defaults(&self) -> bool {
         self.trees.is_none()
     }
 
     /// Stores the `trees` directories, unless the run has them already.
-    pub(crate) fn with_trees(self, directories: Vec<PathBuf>) -> Applied {
+    pub fn with_trees(self, directories: Vec<PathBuf>) -> Applied {
         Applied { trees: self.trees.or(Some(directories)), ..self }
     }
 
     /// Stores the command line of the run.
-    pub(crate) fn started_by(self, command: StartCommand) -> Applied {
+    pub fn started_by(self, command: StartCommand) -> Applied {
         Applied { start: Some(command), ..self }
     }
 
-    pub(crate) fn start_command(&self) -> Option<&StartCommand> {
+    pub fn start_command(&self) -> Option<&StartCommand> {
         self.start.as_ref()
     }
 
     /// Returns whether `command` is the one that has started this run.
-    pub(crate) fn was_started_by(&self, command: &StartCommand, at: Option<&str>) -> bool {
+    pub fn was_started_by(&self, command: &StartCommand, at: Option<&str>) -> bool {
         let is_same = match &self.start {
             Some(own) => {
                 own.vars == command.vars
@@ -358,7 +358,7 @@ impl Applied {
     }
 
     /// Returns whether any of the files has been edited or removed.
-    pub(crate) fn differs_from_disk(&self) -> bool {
+    pub fn differs_from_disk(&self) -> bool {
         let is_override = |path: &Path| self.set.keys().any(|file| set::layer_of(file) == path);
         // The snapshot of a converted file has the tree's text, which is never that of the file.
         let files =
@@ -371,17 +371,17 @@ impl Applied {
 
     /// Returns a plan that was just read, with marks on the environment files that its one-shots
     /// have written.
-    pub(in crate::runtime) fn with_step_files(&self, mut plan: Plan) -> Plan {
-        crate::runtime::worker::StepRuns::mark_written(self.run.as_deref(), &mut plan);
+    pub(crate) fn with_step_files(&self, mut plan: Plan) -> Plan {
+        crate::worker::StepRuns::mark_written(self.run.as_deref(), &mut plan);
         plan
     }
 
-    pub(in crate::runtime) fn is_continued(&self) -> bool {
+    pub(crate) fn is_continued(&self) -> bool {
         self.is_continued
     }
 
     /// Returns the files and variables of a tree.
-    pub(in crate::runtime) fn snapshot(&self, tree: &str) -> Option<Snapshot> {
+    pub(crate) fn snapshot(&self, tree: &str) -> Option<Snapshot> {
         let source = self.sources.iter().find(|source| source.id == tree)?;
         let mut seen = self.seen.clone();
         if let Some(needed) = self.needed.get(tree) {
@@ -391,20 +391,20 @@ impl Applied {
     }
 
     /// Returns the file of a tree, and what is recorded about the files that its services name.
-    pub(crate) fn named_files(&self, tree: &str) -> Option<(PathBuf, Recorded)> {
+    pub fn named_files(&self, tree: &str) -> Option<(PathBuf, Recorded)> {
         let source = self.sources.iter().find(|source| source.id == tree)?;
         Some((source.file.clone(), self.seen.named(&source.file)))
     }
 
     /// Returns whether a service of a tree was last started from a release that was never applied.
-    pub(in crate::runtime) fn runs_other_release(&self, tree: &str) -> bool {
+    pub(crate) fn runs_other_release(&self, tree: &str) -> bool {
         self.other_files
             .iter()
             .any(|(path, it)| it.is_other_release && ChildPath::new(path).tree() == tree)
     }
 
     /// Finds out which files belong to which tree, and returns the snapshot of each.
-    pub(in crate::runtime) fn narrow_snapshots(&mut self) -> Vec<Snapshot> {
+    pub(crate) fn narrow_snapshots(&mut self) -> Vec<Snapshot> {
         if self.sources.len() > 1 {
             for source in &self.sources {
                 self.needed
@@ -416,11 +416,7 @@ impl Applied {
 
     /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime
     /// overrides.
-    pub(in crate::runtime) fn options_for(
-        &self,
-        snapshot: &Snapshot,
-        overrides: Option<String>,
-    ) -> Options {
+    pub(crate) fn options_for(&self, snapshot: &Snapshot, overrides: Option<String>) -> Options {
         let Snapshot { source, seen, .. } = snapshot;
         let had_overrides = seen.paths().contains(&from_path(&set::layer_of(&source.file)));
         let overrides = overrides.unwrap_or_default();
@@ -453,7 +449,7 @@ impl Applied {
 
     /// Returns the options for reading the saved files, with `layer` as the runtime overrides of
     /// `file`.
-    pub(in crate::runtime) fn options_with_overrides(&self, file: &Path, layer: &str) -> Options {
+    pub(crate) fn options_with_overrides(&self, file: &Path, layer: &str) -> Options {
         let mut set = self.set.clone();
         set.insert(file.to_path_buf(), layer.to_owned());
         Options { files: Files::as_seen(self.seen.clone()).with(layers(&set)), ..self.options() }
@@ -461,7 +457,7 @@ impl Applied {
 
     /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It
     /// is empty if there is none.
-    pub(in crate::runtime) fn override_layer(&self, file: &Path) -> String {
+    pub(crate) fn override_layer(&self, file: &Path) -> String {
         let seen = Files::as_seen(self.seen.clone());
         let layer = set::layer_of(file);
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
@@ -475,23 +471,23 @@ impl Applied {
     }
 
     /// Returns the mount points that the applied trees mount, apart from the tree in `file`.
-    pub(crate) fn mount_points_beside(&self, file: &Path) -> Vec<PathBuf> {
+    pub fn mount_points_beside(&self, file: &Path) -> Vec<PathBuf> {
         let mut points = Vec::new();
         for source in self.sources.iter().filter(|source| source.file != file) {
             let options = Options { vars: source.vars.clone(), ..self.options_as_seen() };
-            points.extend(crate::tree::mount_points_in(&[&source.file], &options));
+            points.extend(woodward_model::tree::mount_points_in(&[&source.file], &options));
         }
         points
     }
 
     /// Returns the unsaved override layer of a tree file, and the text on disk that it replaces.
-    pub(in crate::runtime) fn unsaved_overrides(&self, file: &Path) -> Option<(&str, &str)> {
+    pub(crate) fn unsaved_overrides(&self, file: &Path) -> Option<(&str, &str)> {
         Some((self.set.get(file)?, self.beneath.get(file).map_or("", String::as_str)))
     }
 
     /// Replaces the override layer of a tree file. `None` reverts to the file on disk. Call this
     /// before [`Applied::store_tree`].
-    pub(in crate::runtime) fn set_overrides(&mut self, file: &Path, layer: Option<String>) {
+    pub(crate) fn set_overrides(&mut self, file: &Path, layer: Option<String>) {
         let beneath = match self.set.remove(file) {
             Some(_) => self.beneath.remove(file).unwrap_or_default(),
             None => self.override_layer(file),
@@ -503,7 +499,7 @@ impl Applied {
     }
 
     /// Notes that the override layer of a tree file now has the text `saved` on disk.
-    pub(in crate::runtime) fn note_saved_overrides(&mut self, file: &Path, saved: String) {
+    pub(crate) fn note_saved_overrides(&mut self, file: &Path, saved: String) {
         match self.set.get(file) {
             Some(layer) if layer.trim() != saved.trim() => {
                 self.beneath.insert(file.to_path_buf(), saved);
@@ -516,7 +512,7 @@ impl Applied {
     }
 
     /// Removes a tree from the configuration.
-    pub(in crate::runtime) fn remove(&mut self, tree: &str) {
+    pub(crate) fn remove(&mut self, tree: &str) {
         if let Some(at) = self.sources.iter().position(|source| source.id == tree) {
             let file = self.sources.remove(at).file;
             self.set.remove(&file);
@@ -541,7 +537,7 @@ impl Applied {
     }
 
     /// Returns the plans of the saved copies.
-    pub(crate) fn plans(&self) -> Vec<Plan> {
+    pub fn plans(&self) -> Vec<Plan> {
         let plan = |source: &Source| {
             let options = Options { vars: source.vars.clone(), ..self.options_as_seen() };
             tree::load(&source.file, &options).ok()
@@ -559,7 +555,7 @@ impl Applied {
     }
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
-    pub(in crate::runtime) fn store_tree(&mut self, source: Source, options: &Options) {
+    pub(crate) fn store_tree(&mut self, source: Source, options: &Options) {
         self.before = None;
         self.invalid.retain(|invalid| invalid.id != source.id && invalid.file != source.file);
 
@@ -576,33 +572,33 @@ impl Applied {
     }
 
     /// Records that a generation runs an earlier plan.
-    pub(in crate::runtime) fn mark_outdated(&mut self, path: &str, generation: u64) {
+    pub(crate) fn mark_outdated(&mut self, path: &str, generation: u64) {
         self.outdated.insert((path.to_owned(), generation));
     }
 
     /// Records that a generation matches its plan again.
-    pub(in crate::runtime) fn mark_current(&mut self, path: &str, generation: u64) {
+    pub(crate) fn mark_current(&mut self, path: &str, generation: u64) {
         self.outdated.remove(&(path.to_owned(), generation));
     }
 
     /// Forgets the outdated generations for which `lives` returns `false`.
-    pub(in crate::runtime) fn retain_outdated(&mut self, lives: impl Fn(u64) -> bool) {
+    pub(crate) fn retain_outdated(&mut self, lives: impl Fn(u64) -> bool) {
         self.outdated.retain(|(_, generation)| lives(*generation));
         self.commands.retain(|generation, _| lives(*generation));
     }
 
     /// Returns the path and number of each generation that runs an earlier plan.
-    pub(in crate::runtime) fn outdated(&self) -> &BTreeSet<(String, u64)> {
+    pub(crate) fn outdated(&self) -> &BTreeSet<(String, u64)> {
         &self.outdated
     }
 
     /// Stores the command of a generation that becomes outdated, unless it is known already.
-    pub(in crate::runtime) fn remember_command(&mut self, generation: u64, command: Vec<String>) {
+    pub(crate) fn remember_command(&mut self, generation: u64, command: Vec<String>) {
         self.commands.entry(generation).or_insert(command);
     }
 
     /// Returns the command that an outdated generation was started with, if it is known.
-    pub(in crate::runtime) fn command_of(&self, generation: u64) -> Option<&[String]> {
+    pub(crate) fn command_of(&self, generation: u64) -> Option<&[String]> {
         self.commands.get(&generation).map(Vec::as_slice)
     }
 
@@ -635,7 +631,7 @@ impl Applied {
 
 /// Removes the settings, and the values of environment files and variables, from the run state of
 /// trees that have stopped. Without root, the run state may be on a disk.
-pub(crate) fn erase_secrets(run: &Path) {
+pub fn erase_secrets(run: &Path) {
     let erase_applied = || {
         let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else {
             return Ok(());

@@ -10,44 +10,44 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::{EventData, TreeOutcome};
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::{Plan, sockets, together};
+use woodward_model::tree::syntax::head;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_model::util::values::shell_quote;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::applied::{Applied, StartCommand};
-use crate::os::clock;
-use crate::plan::{Plan, sockets, together};
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{EventData, TreeOutcome};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Kind, State};
-use crate::runtime::Handle;
-use crate::runtime::apply::Applier;
-use crate::runtime::changes::stored_users;
-use crate::runtime::plans::set;
-use crate::runtime::saved::{Saved, overlay};
-use crate::runtime::status::compact_view::CompactRow;
-use crate::tree::syntax::head;
-use crate::tree::{self, Files, Options};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::input;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::secrets::hide;
-use crate::util::sort::{CollectMap, StableSort};
-use crate::util::values::shell_quote;
-use crate::util::values::timestamps::Timestamp;
+use crate::Handle;
+use crate::apply::Applier;
+use crate::changes::stored_users;
+use crate::plans::set;
+use crate::saved::{Saved, overlay};
+use crate::status::compact_view::CompactRow;
 
 /// A tree that is configured to start, and cannot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct InvalidTree {
+pub struct InvalidTree {
     /// The ID of the tree, or a name made from that of the file if the ID is unreadable or taken.
-    pub id: String,
+    pub(crate) id: String,
     /// The file that `woodward run` was given, which may point to `file`.
     pub installed: PathBuf,
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// The first error, in one line.
-    pub error: String,
-    pub hint: String,
+    pub(crate) error: String,
+    pub(crate) hint: String,
     /// When it was found, in milliseconds since the Unix epoch.
-    pub since: u64,
+    pub(crate) since: u64,
     /// Whether a file of this tree or an earlier one is on a disk that has yet to be mounted.
     #[serde(skip)]
     pub lacks_mount: bool,
@@ -59,7 +59,7 @@ impl InvalidTree {
     }
 
     /// Returns the root that stands for the tree in the view, and so in the list of problems.
-    pub(in crate::runtime) fn row(&self) -> CompactRow {
+    pub(crate) fn row(&self) -> CompactRow {
         let mut root = ChildState::new(self.id.as_str(), Kind::Supervisor, State::Stopped);
         root.since = Some(Timestamp(self.since));
         root.set_cause(Some(self.cause()));
@@ -68,13 +68,13 @@ impl InvalidTree {
 }
 
 /// Returns the position and the message of a diagnostic.
-pub(in crate::runtime) fn one_line(diagnostic: &Diagnostic) -> String {
+pub(crate) fn one_line(diagnostic: &Diagnostic) -> String {
     let place = diagnostic.place.as_ref().map(|place| format!("{}:{}: ", place.file, place.line));
     place.unwrap_or_default() + &hide(&[], &diagnostic.message)
 }
 
 /// Returns the tree files in a directory, sorted by name.
-pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = input::list(directory)?;
     files.retain(|file| is_toml(file) && !head::is_disabled(file));
     files.stable_sort();
@@ -84,7 +84,7 @@ pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 impl StartCommand {
     /// Returns the files that this command would be given if it ran again. It blocks on the file
     /// system.
-    pub(crate) fn files_now(&self) -> Vec<PathBuf> {
+    pub fn files_now(&self) -> Vec<PathBuf> {
         let installed =
             self.directory.as_deref().and_then(|directory| tree_files_in(directory).ok());
         installed.unwrap_or_else(|| self.files.clone())
@@ -92,7 +92,7 @@ impl StartCommand {
 
     /// Returns whether this command would start the tree in `file` if it ran again. It blocks on
     /// the file system.
-    pub(in crate::runtime) fn reads(&self, file: &Path) -> bool {
+    pub(crate) fn reads(&self, file: &Path) -> bool {
         let given = self.files_now();
         given.iter().any(|given| given == file)
             || given.iter().any(|it| head::follow_pointer(it) == file)
@@ -100,32 +100,32 @@ impl StartCommand {
 }
 
 /// The inputs of a cold start.
-pub(crate) struct NextStart<'a> {
+pub struct NextStart<'a> {
     files: Vec<PathBuf>,
     /// These have the variables of the command line.
     options: Options,
     saved: &'a Saved,
     /// The changes to assume in the saved variables, by tree. `None` removes a variable.
-    pub(in crate::runtime) variables: BTreeMap<String, Vec<(String, Option<String>)>>,
+    pub(crate) variables: BTreeMap<String, Vec<(String, Option<String>)>>,
     /// The layers of `woodward set` to assume as saved, by tree file.
-    pub(in crate::runtime) limits: BTreeMap<PathBuf, String>,
+    pub(crate) limits: BTreeMap<PathBuf, String>,
 }
 
 impl<'a> NextStart<'a> {
     /// Returns the start that follows the run of `applied`. It blocks on the file system.
-    pub(in crate::runtime) fn new(applied: &Applied, saved: &'a Saved) -> NextStart<'a> {
+    pub(crate) fn new(applied: &Applied, saved: &'a Saved) -> NextStart<'a> {
         let command = applied.start_command();
         let vars = command.map(|command| command.vars.clone()).unwrap_or_default();
         let files = command.map(StartCommand::files_now).unwrap_or_default();
         NextStart::of(files, Options { vars, ..applied.options() }, saved)
     }
 
-    pub(crate) fn of(files: Vec<PathBuf>, options: Options, saved: &'a Saved) -> NextStart<'a> {
+    pub fn of(files: Vec<PathBuf>, options: Options, saved: &'a Saved) -> NextStart<'a> {
         NextStart { files, options, saved, variables: BTreeMap::new(), limits: BTreeMap::new() }
     }
 
     /// Returns the variables of the command line, overridden by the saved ones.
-    pub(in crate::runtime) fn variables_of(&self, tree: &str) -> Vec<(String, String)> {
+    pub(crate) fn variables_of(&self, tree: &str) -> Vec<(String, String)> {
         let mut saved = self.saved.with_variables(tree, &[]);
         for (name, value) in self.variables.get(tree).into_iter().flatten() {
             saved.retain(|(other, _)| other != name);
@@ -137,15 +137,12 @@ impl<'a> NextStart<'a> {
     }
 
     /// Returns the trees that would not start. It blocks on the file system.
-    pub(in crate::runtime) fn invalid_trees(&self) -> Vec<InvalidTree> {
+    pub(crate) fn invalid_trees(&self) -> Vec<InvalidTree> {
         self.rejected_trees(|_| Ok(()))
     }
 
     /// Like [`NextStart::invalid_trees`], with a further `check` of each tree.
-    pub(crate) fn rejected_trees(
-        &self,
-        check: impl Fn(&Plan) -> Result<(), Failure>,
-    ) -> Vec<InvalidTree> {
+    pub fn rejected_trees(&self, check: impl Fn(&Plan) -> Result<(), Failure>) -> Vec<InvalidTree> {
         let layers = self
             .limits
             .iter()
@@ -236,7 +233,7 @@ fn add(valid: &mut Vec<Plan>, plan: Plan) -> Result<(), Failure> {
 impl Handle {
     /// Logs each tree that this daemon was meant to start and could not, and records it as a failed
     /// run.
-    pub(crate) async fn report_invalid_trees(&self) {
+    pub async fn report_invalid_trees(&self) {
         let applied = self.applied.load_full();
         if applied.invalid.is_empty() {
             return;
@@ -283,7 +280,7 @@ impl Handle {
 
 impl Applier<'_> {
     /// Stops reporting the trees whose `installed` files have been fixed or removed.
-    pub(in crate::runtime) fn forget_invalid_trees(&self, installed: &[PathBuf]) -> io::Result<()> {
+    pub(crate) fn forget_invalid_trees(&self, installed: &[PathBuf]) -> io::Result<()> {
         if installed.is_empty() {
             return Ok(());
         }

@@ -6,33 +6,32 @@ use std::fs;
 use std::path::PathBuf;
 
 use woodward_engine::Gen;
-
-use crate::util::atomic_file;
+use woodward_model::util::atomic_file;
 
 /// How many generation numbers one write reserves.
 const BLOCK_SIZE: u64 = 10_000;
 
 /// The persistent upper bound of the generation numbers in use.
-pub(in crate::runtime) struct GenerationBound {
+pub(crate) struct GenerationBound {
     file: Option<PathBuf>,
     bound: u64,
 }
 
 impl GenerationBound {
     /// Reads the bound from `file`. Without a file, the bound is kept only in memory.
-    pub(in crate::runtime) fn open(file: Option<PathBuf>) -> GenerationBound {
+    pub(crate) fn open(file: Option<PathBuf>) -> GenerationBound {
         let text = file.as_ref().and_then(|file| fs::read_to_string(file).ok());
         GenerationBound { file, bound: text.and_then(|text| text.trim().parse().ok()).unwrap_or(0) }
     }
 
     /// Returns the highest generation that may have been used.
-    pub(in crate::runtime) fn bound(&self) -> Gen {
+    pub(crate) fn bound(&self) -> Gen {
         Gen(self.bound)
     }
 
     /// Raises the bound if `generation` exceeds it. Call this before starting anything with that
     /// generation.
-    pub(in crate::runtime) fn reserve(&mut self, generation: Gen) -> std::io::Result<()> {
+    pub(crate) fn reserve(&mut self, generation: Gen) -> std::io::Result<()> {
         if generation.0 <= self.bound {
             return Ok(());
         }

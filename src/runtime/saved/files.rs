@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use woodward_model::util::atomic_file;
+use woodward_model::util::fstab::BareMounts;
+use woodward_model::util::input::{self, READ_TIMEOUT, hang};
+use woodward_model::util::report::{Code, Failure};
 
 use super::{Decisions, SUFFIX};
-use crate::util::atomic_file;
-use crate::util::fstab::BareMounts;
-use crate::util::input::{self, READ_TIMEOUT, hang};
-use crate::util::report::{Code, Failure};
 
 pub(super) const HINT: &str =
     "set state_directory to a writable directory on a disk, and restart woodward";

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use woodward_host::record::format::is_within;
+use woodward_model::util::task::{spawn, spawn_blocking};
+
 use super::{Decisions, Saver, files};
-use crate::record::format::is_within;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::durable::Data;
-use crate::util::task::{spawn, spawn_blocking};
+use crate::dispatcher::inbox::Input;
+use crate::durable::Data;
 
 impl Saver {
     fn running_trees(&self) -> BTreeSet<String> {
@@ -69,7 +70,7 @@ impl Saver {
     }
 
     /// Calls [`Saver::guard`] soon, because a tree may have been added or removed.
-    pub(in crate::runtime) fn review(self: &Arc<Self>) {
+    pub(crate) fn review(self: &Arc<Self>) {
         let saver = self.clone();
         spawn(async move {
             let _turn = saver.turn.lock().await;

@@ -23,28 +23,28 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
+use woodward_host::os::clock;
+use woodward_host::record::format::rfc3339;
+use woodward_host::record::state::{self, Cause};
+use woodward_host::record::view::State;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::secrets::hide_value;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
 
 use super::Who;
 use super::recovery::applied::Source;
 use super::status::compact_view::CompactRow;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::format::rfc3339;
-use crate::record::state::{self, Cause};
-use crate::record::view::State;
-use crate::util::atomic_file;
-use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide_value;
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
 #[cfg(feature = "full")]
-pub(crate) use repair::forget_variables;
+pub use repair::forget_variables;
 pub(crate) use saver::Saver;
 #[cfg(feature = "full")]
-pub(crate) use variables::{store_variables, stored_variables};
+pub use variables::{store_variables, stored_variables};
 
 /// The end of the name of a tree's file in the state directory.
-pub(crate) const SUFFIX: &str = ".saved.json";
+pub const SUFFIX: &str = ".saved.json";
 /// The name of the copy in the run state.
 const COPY: &str = "saved.json";
 
@@ -71,10 +71,10 @@ type Decisions = BTreeMap<String, Decision>;
 type Changes = Vec<(String, Option<Decision>)>;
 
 /// The future result of a request to the cluster's store.
-pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
+pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 
 /// A store that all nodes of a cluster share.
-pub(crate) trait SharedStore: Send + Sync {
+pub trait SharedStore: Send + Sync {
     /// Returns the keys and values of a group.
     #[cfg(feature = "full")]
     fn list(&self, group: &str) -> Pending<Vec<(String, Vec<u8>)>>;
@@ -155,7 +155,7 @@ impl Known {
 
 /// The saved decisions, and the places in which they are stored.
 #[derive(Default)]
-pub(crate) struct Saved {
+pub struct Saved {
     directory: Option<PathBuf>,
     copy: Option<PathBuf>,
     known: ArcSwap<Known>,
@@ -175,7 +175,7 @@ pub(crate) struct Saved {
 impl Saved {
     /// Reads the decisions at the beginning of a run. `taken_over` are the trees of an earlier run
     /// whose services are still running.
-    pub(crate) fn open(history: Option<&Path>, run: &Path, taken_over: &[Source]) -> Saved {
+    pub fn open(history: Option<&Path>, run: &Path, taken_over: &[Source]) -> Saved {
         let mut saved = Saved::from_copy(history, run);
         let mut known = Known::default();
         if let Some(directory) = &saved.directory {
@@ -213,7 +213,7 @@ impl Saved {
     }
 
     /// Continues with the decisions that the previous daemon of this run knew.
-    pub(crate) fn resume(history: Option<&Path>, run: &Path) -> Saved {
+    pub fn resume(history: Option<&Path>, run: &Path) -> Saved {
         let mut saved = Saved { is_resumed: true, ..Saved::from_copy(history, run) };
         saved.drop_ended_stops(history, run);
         saved
@@ -247,11 +247,7 @@ impl Saved {
     }
 
     /// Returns `given` with the saved variables of a tree in place of those with the same name.
-    pub(crate) fn with_variables(
-        &self,
-        tree: &str,
-        given: &[(String, String)],
-    ) -> Vec<(String, String)> {
+    pub fn with_variables(&self, tree: &str, given: &[(String, String)]) -> Vec<(String, String)> {
         overlay(given, variables(self.known.load().of(tree)))
     }
 
@@ -274,18 +270,18 @@ impl Saved {
     }
 
     /// Returns the directory for what has to survive a reboot, if there is one.
-    pub(crate) fn state_directory(&self) -> Option<PathBuf> {
+    pub fn state_directory(&self) -> Option<PathBuf> {
         self.directory.clone()
     }
 
     /// Returns whether any tree has a saved decision.
-    pub(crate) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         let known = self.known.load();
         !known.local.is_empty() || !known.shared.is_empty()
     }
 
     /// Returns whether the stop of exactly this path is saved.
-    pub(crate) fn has_stop(&self, path: &str) -> bool {
+    pub fn has_stop(&self, path: &str) -> bool {
         self.known.load().stop(path).is_some()
     }
 
@@ -369,10 +365,7 @@ fn variables<'d>(
 }
 
 /// Returns the variables of both lists. Those of `upper` take precedence.
-pub(crate) fn overlay(
-    lower: &[(String, String)],
-    upper: Vec<(String, String)>,
-) -> Vec<(String, String)> {
+pub fn overlay(lower: &[(String, String)], upper: Vec<(String, String)>) -> Vec<(String, String)> {
     let mut all = lower.to_vec();
     for (name, value) in upper {
         match all.iter_mut().rfind(|(known, _)| *known == name) {

@@ -6,20 +6,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Saved, Saver, files, overlay};
-use crate::plan::ChildPath;
-use crate::record::events::history_tail;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::from_rfc3339;
-use crate::runtime::Who;
-use crate::tree::{self, Options};
+use woodward_host::record::events::history_tail;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::from_rfc3339;
+use woodward_model::plan::ChildPath;
+use woodward_model::tree::{self, Options};
 #[cfg(feature = "full")]
-use crate::util::atomic_file;
-use crate::util::input::hang;
-use crate::util::report::{Code, Failure};
-use crate::util::sort::CollectMap;
-use crate::util::task::spawn;
-use crate::util::values::shell_quote;
+use woodward_model::util::atomic_file;
+use woodward_model::util::input::hang;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::shell_quote;
+
+use super::{Saved, Saver, files, overlay};
+use crate::Who;
 
 /// How long a daemon that is starting may search the history. It is short because services are
 /// waiting for it.
@@ -38,7 +39,7 @@ fn discard_hint(file: &Path) -> String {
 impl Saved {
     /// Fails if a tree's decisions cannot be read, because it might start a service that must stay
     /// stopped.
-    pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
+    pub fn check_readable(&self, tree: &str) -> Result<(), Failure> {
         let known = self.known.load();
         let Some((why, directory)) = known.unreadable.get(tree).zip(self.directory.as_deref())
         else {
@@ -54,12 +55,7 @@ impl Saved {
 
     /// Returns the saved variables of a tree that its file no longer declares. A cold start ignores
     /// them, because they cannot affect any service. `options` has the other variables.
-    pub(crate) fn obsolete_variables(
-        &self,
-        tree: &str,
-        file: &Path,
-        options: &Options,
-    ) -> Vec<String> {
+    pub fn obsolete_variables(&self, tree: &str, file: &Path, options: &Options) -> Vec<String> {
         let mut names: Vec<String> =
             self.with_variables(tree, &[]).into_iter().map(|(name, _)| name).collect();
         if !names.is_empty() {
@@ -74,7 +70,7 @@ impl Saved {
     /// Returns the command that removes the saved variables with which a tree file cannot be
     /// loaded. `options` has the other variables. Returns `None` if the saved variables are not
     /// at fault.
-    pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
+    pub fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
         let directory = self.directory.as_deref()?;
         if !self.is_used() {
             return None;
@@ -150,7 +146,7 @@ impl Saved {
 impl Saver {
     /// Hands the decisions that this daemon has started with to the writer, and removes the ended
     /// stops for good.
-    pub(in crate::runtime) async fn tidy(self: Arc<Self>) {
+    pub(crate) async fn tidy(self: Arc<Self>) {
         if let Some((why, copy)) = self.saved.copy_damage.as_ref().zip(self.saved.copy.as_ref()) {
             let text = format!(
                 "cannot read the copy of the saved stops and variables in {}: {why}; they apply again once they are read from the state directory or from etcd; the file is set aside as .damaged",
@@ -195,11 +191,7 @@ impl Saver {
 
 /// Removes saved variables from the file of a tree that is not running.
 #[cfg(feature = "full")]
-pub(crate) fn forget_variables(
-    directory: &Path,
-    tree: &str,
-    names: &[String],
-) -> Result<(), Failure> {
+pub fn forget_variables(directory: &Path, tree: &str, names: &[String]) -> Result<(), Failure> {
     let file = files::file(directory, tree);
     let cannot = |error: std::io::Error| {
         let message =

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::task::spawn_blocking;
+
 use super::{Decision, Saver};
-use crate::runtime::Who;
-use crate::runtime::recovery::boot::NextStart;
-use crate::util::report::Failure;
-use crate::util::sort::CollectMap;
-use crate::util::task::spawn_blocking;
+use crate::Who;
+use crate::recovery::boot::NextStart;
 
 impl Saver {
     fn flags_in_effect(&self, tree: &str) -> BTreeMap<String, String> {
@@ -22,7 +23,7 @@ impl Saver {
     }
 
     /// Returns the variables of a tree whose running value is the saved one.
-    pub(in crate::runtime) fn variables_as_saved(&self, tree: &str) -> BTreeSet<String> {
+    pub(crate) fn variables_as_saved(&self, tree: &str) -> BTreeSet<String> {
         let running = self.flags_in_effect(tree);
         let saved = self.saved.with_variables(tree, &[]).into_iter();
         saved
@@ -33,7 +34,7 @@ impl Saver {
 
     /// Makes the next start use the running values of these variables. Returns a note for the
     /// operator, unless there is nothing to change.
-    pub(in crate::runtime) async fn restore(
+    pub(crate) async fn restore(
         &self,
         tree: &str,
         names: BTreeSet<String>,

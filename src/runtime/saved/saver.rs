@@ -6,21 +6,21 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::oneshot;
 use woodward_engine::{Reply, Verb};
+use woodward_host::os::clock;
+use woodward_host::record::Record;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
 
 use super::{Changes, Decision, Decisions, Saved, SharedStore, apply_changes, files};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::Record;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::runtime::dispatcher::inbox::{Inbox, Input};
-use crate::runtime::durable::{Data, Durable};
-use crate::runtime::hosts::groups::Groups;
-use crate::runtime::plans::running_plan::RunningPlan;
-use crate::runtime::recovery::applied::Applied;
-use crate::runtime::{Closed, Who};
-use crate::util::report::{Code, Failure};
+use crate::dispatcher::inbox::{Inbox, Input};
+use crate::durable::{Data, Durable};
+use crate::hosts::groups::Groups;
+use crate::plans::running_plan::RunningPlan;
+use crate::recovery::applied::Applied;
+use crate::{Closed, Who};
 
 fn stop_of(path: &str, who: &Who) -> Changes {
     vec![(format!("stop/{path}"), Some(Decision::new(None, who)))]
@@ -43,7 +43,7 @@ pub(super) enum Storage<'s> {
 }
 
 /// Saves and removes decisions, and tells the dispatcher about each change.
-pub(crate) struct Saver {
+pub struct Saver {
     pub(super) saved: Arc<Saved>,
     pub(super) applied: Arc<ArcSwap<Applied>>,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
@@ -56,7 +56,7 @@ pub(crate) struct Saver {
 }
 
 impl Saver {
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         saved: Arc<Saved>,
         applied: Arc<ArcSwap<Applied>>,
         plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
@@ -70,12 +70,12 @@ impl Saver {
     }
 
     /// Returns the decisions in effect.
-    pub(crate) fn saved(&self) -> &Arc<Saved> {
+    pub fn saved(&self) -> &Arc<Saved> {
         &self.saved
     }
 
     /// Saves the stop of a path, and then stops it. Nothing is stopped if the stop cannot be saved.
-    pub(crate) async fn stop_and_save(&self, path: &str, who: Who) -> Result<Reply, Failure> {
+    pub async fn stop_and_save(&self, path: &str, who: Who) -> Result<Reply, Failure> {
         let cannot = |failure| cannot_save_stop(path, failure);
         let turn = self.turn.lock().await;
         self.check_stop(path).map_err(cannot)?;
@@ -103,7 +103,7 @@ impl Saver {
     }
 
     /// Fails if [`Saver::stop_and_save`] would be refused now.
-    pub(crate) async fn check_saving_stop(&self, path: &str, who: &Who) -> Result<(), Failure> {
+    pub async fn check_saving_stop(&self, path: &str, who: &Who) -> Result<(), Failure> {
         let cannot = |failure| cannot_save_stop(path, failure);
         self.check_stop(path).map_err(cannot)?;
         self.probe(ChildPath::new(path).tree(), stop_of(path, who)).await.map_err(cannot)
@@ -138,7 +138,7 @@ impl Saver {
     }
 
     /// Removes the saved stop of a path, and then starts it.
-    pub(crate) async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
+    pub async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
         let turn = self.turn.lock().await;
         let removed = self
             .store_decisions(ChildPath::new(path).tree(), vec![(format!("stop/{path}"), None)])

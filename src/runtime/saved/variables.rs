@@ -3,17 +3,18 @@
 use std::path::Path;
 use std::time::Duration;
 
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::{Code, Failure};
+
 use super::saver::Storage;
 use super::{Changes, Decision, Decisions, Saver, SharedStore, files, overlay, variables};
-use crate::record::events::kinds::EventKind;
-use crate::runtime::Who;
-use crate::runtime::apply::{Operation, Purpose, Refused};
-use crate::runtime::changes::release::BY_THE_CLUSTER;
-use crate::runtime::changes::{self, Following, Terms};
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::recovery::applied::Source;
-use crate::util::atomic_file;
-use crate::util::report::{Code, Failure};
+use crate::Who;
+use crate::apply::{Operation, Purpose, Refused};
+use crate::changes::release::BY_THE_CLUSTER;
+use crate::changes::{self, Following, Terms};
+use crate::dispatcher::inbox::Input;
+use crate::recovery::applied::Source;
 
 /// The pause between two attempts to read a group's decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,12 +39,12 @@ fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
 }
 
 /// Returns the saved variables of a tree from the `state` directory.
-pub(crate) fn stored_variables(state: &Path, tree: &str) -> Vec<(String, String)> {
+pub fn stored_variables(state: &Path, tree: &str) -> Vec<(String, String)> {
     variables(files::read(state, tree).unwrap_or_default().iter()).into_iter().collect()
 }
 
 /// Saves variables of a tree that is not running.
-pub(crate) fn store_variables(
+pub fn store_variables(
     state: Option<&Path>,
     tree: &str,
     vars: &[(String, String)],
@@ -72,7 +73,7 @@ pub(crate) fn store_variables(
 impl Saver {
     /// Saves the variables with which a tree runs, and returns the names of those that were not
     /// saved yet.
-    pub(crate) async fn save_running_variables(
+    pub async fn save_running_variables(
         &self,
         tree: &str,
         who: &Who,
@@ -104,17 +105,13 @@ impl Saver {
     }
 
     /// Sets the store for the decisions of failover groups.
-    pub(crate) fn save_groups_in(&self, store: Box<dyn SharedStore>) {
+    pub fn save_groups_in(&self, store: Box<dyn SharedStore>) {
         self.saved.store.get_or_init(|| store);
     }
 
     /// Reads the decisions of a group that is about to start here, and applies its variables. It
     /// retries until the store responds, because the group must not start without them.
-    pub(crate) async fn load_group(
-        &self,
-        changes: changes::Changes,
-        group: &str,
-    ) -> Result<(), String> {
+    pub async fn load_group(&self, changes: changes::Changes, group: &str) -> Result<(), String> {
         let Some(store) = self.saved.store.get() else { return Ok(()) };
 
         let mut is_reported = false;
@@ -167,7 +164,7 @@ impl Saver {
     }
 
     /// Fails if `vars` could not be saved now for the tree of `file`, or for any tree.
-    pub(crate) async fn check_saving_variables(
+    pub async fn check_saving_variables(
         &self,
         file: Option<&Path>,
         vars: &[(String, String)],
@@ -198,7 +195,7 @@ impl Saver {
     }
 
     /// Gives variables their values from the tree files again, and removes their saved values.
-    pub(crate) async fn unset_variables(
+    pub async fn unset_variables(
         &self,
         changes: changes::Changes,
         file: Option<&Path>,

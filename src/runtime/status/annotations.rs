@@ -11,21 +11,21 @@ use woodward_engine::{
     Blame, ByApply, Engine, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time,
     What, spec,
 };
+use woodward_host::record::analysis::condition::PROBLEM_AFTER;
+use woodward_host::record::events::fact::Extras;
+use woodward_host::record::events::typed::Marks;
+use woodward_host::record::format::parent;
+use woodward_host::record::state::{Cause, STEADY_AFTER, StoppedFor};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::hash::FastMap;
+use woodward_model::util::sort::StableSort;
 
 use super::outage::{FailedRuns, Outage, Run, RunEnd, Work};
 use super::siblings::StoppedSiblings;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::PROBLEM_AFTER;
-use crate::record::events::fact::Extras;
-use crate::record::events::typed::Marks;
-use crate::record::format::parent;
-use crate::record::state::{Cause, STEADY_AFTER, StoppedFor};
-use crate::runtime::Who;
-use crate::runtime::plans::table::RestartBudget;
-use crate::runtime::recovery::state_log::SavedAnnotation;
-use crate::runtime::worker::StartError;
-use crate::util::hash::FastMap;
-use crate::util::sort::StableSort;
+use crate::Who;
+use crate::plans::table::RestartBudget;
+use crate::recovery::state_log::SavedAnnotation;
+use crate::worker::StartError;
 
 /// The signals that point to a bug in the program, and not to a lost connection. SIGABRT is not
 /// among them, because a C++ client that does not catch the error of a lost connection aborts.
@@ -34,7 +34,7 @@ const BUG_SIGNALS: [i32; 6] =
 
 /// The details of each path's record that are derived from facts.
 #[derive(Default)]
-pub(in crate::runtime) struct Annotations {
+pub(crate) struct Annotations {
     by_path: FastMap<Box<str>, Annotation>,
     /// The paths whose annotation has changed since it was written to the state log.
     changed: Vec<Box<str>>,
@@ -48,9 +48,9 @@ pub(in crate::runtime) struct Annotations {
 }
 
 #[derive(Default)]
-pub(in crate::runtime) struct Annotation {
+pub(crate) struct Annotation {
     /// The cause of the last change.
-    pub(in crate::runtime) cause: Option<Box<Cause>>,
+    pub(crate) cause: Option<Box<Cause>>,
     /// Whether the cause has been set since an event last recorded it.
     is_unrecorded: bool,
     /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has
@@ -58,16 +58,16 @@ pub(in crate::runtime) struct Annotation {
     cause_before_stuck: Option<Box<Cause>>,
     /// The incident of that change, and the cause that descendants inherit from it.
     inheritance: Option<(Incident, Inheritance)>,
-    pub(in crate::runtime) outage: Option<Box<Outage>>,
-    pub(in crate::runtime) failed_runs: Option<Box<FailedRuns>>,
+    pub(crate) outage: Option<Box<Outage>>,
+    pub(crate) failed_runs: Option<Box<FailedRuns>>,
     /// Whether the dependency that it waits for does not explain its exit.
-    pub(in crate::runtime) has_failed_by_itself: bool,
+    pub(crate) has_failed_by_itself: bool,
     /// The time of the last such exit. The tries that follow it in the same outage continue that
     /// failure.
     failed_by_itself_at: Option<Time>,
     /// Whether its last failure is charged to a dependency or to a planned stop, whatever its
     /// cause says.
-    pub(in crate::runtime) is_excused: bool,
+    pub(crate) is_excused: bool,
     /// When it last exited, and when it was ready again. They are equal until then.
     absence: (Time, Time),
     /// When an operator last stopped, started or released it, or stopped its provider.
@@ -75,13 +75,13 @@ pub(in crate::runtime) struct Annotation {
     /// When its last run or start failed, unless it has been started or repaired since.
     failed_at: Option<Time>,
     /// Whether an operator has stopped or started what it relies on since it last failed.
-    pub(in crate::runtime) is_repaired: bool,
+    pub(crate) is_repaired: bool,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who stopped the child.
-    pub(in crate::runtime) operator: Option<Who>,
+    pub(crate) operator: Option<Who>,
     /// The operator who held the child. A hold outlasts stops and starts.
-    pub(in crate::runtime) holder: Option<Box<Who>>,
+    pub(crate) holder: Option<Box<Who>>,
     /// The backoff delay before the next start.
     delay: Option<Duration>,
     /// The error of the most recent failed start.
@@ -101,17 +101,17 @@ enum Inheritance {
 }
 
 /// What the dispatcher knows about a fact besides its content.
-pub(in crate::runtime) struct Circumstances<'a> {
+pub(crate) struct Circumstances<'a> {
     /// The details that are recorded in its event.
-    pub(in crate::runtime) extras: &'a Extras<'a>,
-    pub(in crate::runtime) engine: &'a Engine,
-    pub(in crate::runtime) now: Time,
+    pub(crate) extras: &'a Extras<'a>,
+    pub(crate) engine: &'a Engine,
+    pub(crate) now: Time,
     /// The restart limit that applies to the child.
-    pub(in crate::runtime) budget: Option<RestartBudget>,
+    pub(crate) budget: Option<RestartBudget>,
     /// The explanation of a failure or of an apply.
-    pub(in crate::runtime) detail: Option<&'a str>,
+    pub(crate) detail: Option<&'a str>,
     /// The run of the generation, if it has become ready.
-    pub(in crate::runtime) run: Option<Run>,
+    pub(crate) run: Option<Run>,
 }
 
 fn is_requested_restart(what: What) -> bool {
@@ -153,12 +153,7 @@ fn is_up(path: &str, engine: &Engine) -> bool {
 
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
-    pub(in crate::runtime) fn update(
-        &mut self,
-        path: &str,
-        fact: &Fact,
-        known: &Circumstances<'_>,
-    ) {
+    pub(crate) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
         self.follow_repairs(path, fact, known);
         self.follow_runs(path, fact, known);
         self.follow_outage(path, fact, known);
@@ -235,12 +230,7 @@ impl Annotations {
     /// The engine counts no failure while a dependency is down. But a dependency does not explain
     /// the exit of a service that has worked without it, and never replaces a failed check as
     /// the cause. Returns the marks that record this in the event.
-    pub(in crate::runtime) fn blame(
-        &mut self,
-        blame: &Blame,
-        engine: &Engine,
-        now: Time,
-    ) -> Marks<'static> {
+    pub(crate) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> Marks<'static> {
         let path = engine.path(blame.path);
         let dependency = engine.path(blame.dependency);
         let missing_for =
@@ -291,7 +281,7 @@ impl Annotations {
     }
 
     /// Notes that the exit of an external child is due to a planned stop of its provider.
-    pub(in crate::runtime) fn excuse_exit(&mut self, path: &str, now: Time) {
+    pub(crate) fn excuse_exit(&mut self, path: &str, now: Time) {
         self.get_or_insert(path).is_excused = true;
         self.note_plan(path, now);
     }
@@ -447,7 +437,7 @@ impl Annotations {
     }
 
     /// Returns the paths whose rows have changed since the last call without a fact of their own.
-    pub(in crate::runtime) fn take_stale(&mut self, engine: &Engine) -> Vec<Box<str>> {
+    pub(crate) fn take_stale(&mut self, engine: &Engine) -> Vec<Box<str>> {
         // A repair must show before the next start, or the wait for it would count as a crash loop.
         if self.has_new_plan {
             self.has_new_plan = false;
@@ -475,7 +465,7 @@ impl Annotations {
 
     /// Notes that a health check has shown work at `uptime`. Returns whether the service has
     /// counted as down until then.
-    pub(in crate::runtime) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
+    pub(crate) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
         let Some(annotation) = self.by_path.get_mut(path) else { return false };
         let Some(before) = annotation.failed_runs.as_deref().copied() else { return false };
         let after = before.after_work(uptime);
@@ -489,12 +479,7 @@ impl Annotations {
     }
 
     /// Returns for how long a service has done no work, if that includes time in which it was up.
-    pub(in crate::runtime) fn time_without_work(
-        &self,
-        path: &str,
-        what: What,
-        now: Time,
-    ) -> Option<Duration> {
+    pub(crate) fn time_without_work(&self, path: &str, what: What, now: Time) -> Option<Duration> {
         let annotation = self.by_path.get(path)?;
         let runs = annotation.failed_runs.as_ref()?;
         let applies = match what {
@@ -679,7 +664,7 @@ impl Annotations {
     }
 
     /// Ends the outage of `path`, and begins a new one if `since` is given.
-    pub(in crate::runtime) fn reset_outage(&mut self, path: &str, since: Option<Time>) {
+    pub(crate) fn reset_outage(&mut self, path: &str, since: Option<Time>) {
         self.get_or_insert(path).outage = since.map(|since| Box::new(Outage::new(since)));
         self.changed.push(path.into());
     }
@@ -745,7 +730,7 @@ impl Annotations {
     }
 
     /// Returns the cause if `path` is a supervisor that gave up and has not been started since.
-    pub(in crate::runtime) fn gave_up(&self, path: &str) -> Option<&Cause> {
+    pub(crate) fn gave_up(&self, path: &str) -> Option<&Cause> {
         self.cause(path).filter(|cause| matches!(cause, Cause::GaveUp { .. }))
     }
 
@@ -786,7 +771,7 @@ impl Annotations {
 
     /// Records that a service's background processes were killed. The fact of its exit follows
     /// next.
-    pub(in crate::runtime) fn mark_daemonized(&mut self, path: &str) {
+    pub(crate) fn mark_daemonized(&mut self, path: &str) {
         self.get_or_insert(path).daemonized = true;
     }
 
@@ -814,7 +799,7 @@ impl Annotations {
     }
 
     /// Returns the annotations that have changed since the last call, or all of them with `all`.
-    pub(in crate::runtime) fn take_changed(&mut self, all: bool) -> Vec<SavedAnnotation> {
+    pub(crate) fn take_changed(&mut self, all: bool) -> Vec<SavedAnnotation> {
         let mut changed = std::mem::take(&mut self.changed);
         if all {
             changed = self.by_path.keys().cloned().collect();
@@ -841,12 +826,12 @@ impl Annotations {
     }
 
     /// Forgets which annotations have changed, if there is no state log to write them to.
-    pub(in crate::runtime) fn discard_changes(&mut self) {
+    pub(crate) fn discard_changes(&mut self) {
         self.changed.clear();
     }
 
     /// Restores an annotation from the state log.
-    pub(in crate::runtime) fn restore(&mut self, annotation: SavedAnnotation) {
+    pub(crate) fn restore(&mut self, annotation: SavedAnnotation) {
         let SavedAnnotation {
             path,
             reason: _,
@@ -877,23 +862,23 @@ impl Annotations {
     }
 
     /// Returns the cause of a path's last change.
-    pub(in crate::runtime) fn cause(&self, path: &str) -> Option<&Cause> {
+    pub(crate) fn cause(&self, path: &str) -> Option<&Cause> {
         self.by_path.get(path)?.cause.as_deref()
     }
 
     /// Returns whether the cause of `path` has been set since the last call.
-    pub(in crate::runtime) fn take_unrecorded(&mut self, path: &str) -> bool {
+    pub(crate) fn take_unrecorded(&mut self, path: &str) -> bool {
         self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.is_unrecorded))
     }
 
     /// Returns and clears the backoff delay that preceded the current start.
-    pub(in crate::runtime) fn take_delay(&mut self, path: &str) -> Option<Duration> {
+    pub(crate) fn take_delay(&mut self, path: &str) -> Option<Duration> {
         self.by_path.get_mut(path)?.delay.take()
     }
 
     /// Returns the error text to record: the full text, or the short one if the error is the same
     /// as last time.
-    pub(in crate::runtime) fn error_text_to_record<'a>(
+    pub(crate) fn error_text_to_record<'a>(
         &mut self,
         path: &str,
         error: &'a StartError,
@@ -907,12 +892,12 @@ impl Annotations {
     }
 
     /// Drops the annotation of a path that no longer exists.
-    pub(in crate::runtime) fn forget(&mut self, path: &str) {
+    pub(crate) fn forget(&mut self, path: &str) {
         self.by_path.remove(path);
         self.siblings.remove(path);
     }
 
-    pub(in crate::runtime) fn get(&self, path: &str) -> Option<&Annotation> {
+    pub(crate) fn get(&self, path: &str) -> Option<&Annotation> {
         self.by_path.get(path)
     }
 

@@ -10,28 +10,28 @@ use std::num::NonZero;
 use std::sync::{Arc, Mutex, Weak};
 
 use woodward_engine::{Exit, Time};
+use woodward_host::record::analysis::condition::{self, Count, Input};
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::{ChildState, Local};
+use woodward_host::record::view::{Exhausted, Kind, Limit, State, View};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::values::timestamps::Timestamp;
 
-use crate::record::analysis::condition::{self, Count, Input};
-use crate::record::format::{is_within, parent};
-use crate::record::state::{ChildState, Local};
-use crate::record::view::{Exhausted, Kind, Limit, State, View};
-use crate::runtime::plans::path_index::{PathIndex, Paths};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::values::timestamps::Timestamp;
+use crate::plans::path_index::{PathIndex, Paths};
 
 /// The number of rows in each chunk except the last.
-pub(in crate::runtime) const ROWS_PER_CHUNK: usize = 64;
+pub(crate) const ROWS_PER_CHUNK: usize = 64;
 
 /// One published version of the view.
 #[derive(Default)]
-pub(crate) struct CompactView {
+pub struct CompactView {
     /// The same as [`View::version`].
-    pub(crate) version: u64,
+    pub version: u64,
     /// When the daemon started. It is `None` before the first view.
-    pub(in crate::runtime) started: Option<Timestamp>,
+    pub(crate) started: Option<Timestamp>,
     /// The rows, in chunks, so that a change copies only one chunk.
-    pub(in crate::runtime) chunks: Vec<Arc<Vec<CompactRow>>>,
+    pub(crate) chunks: Vec<Arc<Vec<CompactRow>>>,
     index: Arc<PathIndex>,
     /// The full view, cached for as long as it is in use.
     cached: Mutex<Weak<View>>,
@@ -39,35 +39,35 @@ pub(crate) struct CompactView {
 
 /// A status row in compact or full form.
 #[derive(Clone)]
-pub(in crate::runtime) enum CompactRow {
+pub(crate) enum CompactRow {
     Plain(PlainRow),
     Full(Arc<ChildState>),
 }
 
 /// The unused default limit of a service, which most rows of a large tree have.
-pub(in crate::runtime) const USUAL_LIMIT: Limit = Limit::new(0, 5, 600, Some(Exhausted::Park));
+pub(crate) const USUAL_LIMIT: Limit = Limit::new(0, 5, 600, Some(Exhausted::Park));
 
 /// A row whose other fields all have their default values.
 #[derive(Clone)]
-pub(in crate::runtime) struct PlainRow {
-    pub(in crate::runtime) path: Arc<str>,
+pub(crate) struct PlainRow {
+    pub(crate) path: Arc<str>,
     /// The time of the last state change.
-    pub(in crate::runtime) since: Timestamp,
+    pub(crate) since: Timestamp,
     /// The same time on the monotonic clock.
-    pub(in crate::runtime) entered: PackedTime,
-    pub(in crate::runtime) generation: u64,
-    pub(in crate::runtime) pid: Option<NonZero<i32>>,
-    pub(in crate::runtime) restarts: u16,
+    pub(crate) entered: PackedTime,
+    pub(crate) generation: u64,
+    pub(crate) pid: Option<NonZero<i32>>,
+    pub(crate) restarts: u16,
     /// Whether its limit is [`USUAL_LIMIT`]. Otherwise it has none.
-    pub(in crate::runtime) has_usual_limit: bool,
-    pub(in crate::runtime) exit: Option<Exit>,
-    pub(in crate::runtime) kind: Kind,
-    pub(in crate::runtime) state: State,
+    pub(crate) has_usual_limit: bool,
+    pub(crate) exit: Option<Exit>,
+    pub(crate) kind: Kind,
+    pub(crate) state: State,
 }
 
 /// A monotonic time in the six bytes that a [`PlainRow`] has to spare. They last for 8900 years.
 #[derive(Clone, Copy)]
-pub(in crate::runtime) struct PackedTime([u8; 6]);
+pub(crate) struct PackedTime([u8; 6]);
 
 impl From<Time> for PackedTime {
     fn from(time: Time) -> PackedTime {
@@ -85,7 +85,7 @@ impl From<PackedTime> for Time {
 }
 
 impl CompactView {
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         version: u64,
         started: Option<Timestamp>,
         chunks: Vec<Arc<Vec<CompactRow>>>,
@@ -95,7 +95,7 @@ impl CompactView {
     }
 
     /// Returns the full view. Concurrent callers share one copy.
-    pub(in crate::runtime) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         let mut made = self.cached.locked();
         if let Some(view) = made.upgrade() {
             return view;
@@ -106,7 +106,7 @@ impl CompactView {
     }
 
     /// Builds the full view with its times moved forward by `by` milliseconds.
-    pub(in crate::runtime) fn view_set_forward(&self, by: i64) -> View {
+    pub(crate) fn view_set_forward(&self, by: i64) -> View {
         let row = |row: &CompactRow| {
             let mut child = row.expand();
             if by != 0 {
@@ -124,26 +124,23 @@ impl CompactView {
 
     /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand
     /// services.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+    pub fn rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::expand)
     }
 
     /// Returns the row with this path.
-    pub(crate) fn row(&self, path: &str) -> Option<Cow<'_, ChildState>> {
+    pub fn row(&self, path: &str) -> Option<Cow<'_, ChildState>> {
         self.paths().position(path).map(|at| self.at(at).expand())
     }
 
     /// Yields the rows at and below `top`, in start order.
-    pub(crate) fn within<'a>(
-        &'a self,
-        top: &str,
-    ) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
+    pub fn within<'a>(&'a self, top: &str) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
         self.paths().within(top).into_iter().map(|at| self.at(at).expand())
     }
 
     /// Like [`CompactView::rows`], without the services that are simply up.
     #[cfg(feature = "full")]
-    pub(in crate::runtime) fn notable_rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+    pub(crate) fn notable_rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         let is_notable =
             |row: &&CompactRow| !matches!(row, CompactRow::Plain(row) if row.state == State::Up);
 
@@ -154,7 +151,7 @@ impl CompactView {
     /// adjacent siblings that are simply up, only the youngest matters, because it shows that a
     /// start makes progress.
     #[cfg(feature = "full")]
-    pub(in crate::runtime) fn rows_to_survey(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+    pub(crate) fn rows_to_survey(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         fn up_since(row: &CompactRow) -> Option<Time> {
             let CompactRow::Plain(row) = row else { return None };
             (row.state == State::Up && row.restarts == 0).then(|| row.entered.into())
@@ -169,17 +166,17 @@ impl CompactView {
 
     /// Yields the path of every row.
     #[cfg(feature = "full")]
-    pub(in crate::runtime) fn all_paths(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn all_paths(&self) -> impl Iterator<Item = &str> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::path)
     }
 
     /// Returns the path that equals `end`, or else all paths whose last components are `end`.
-    pub(in crate::runtime) fn paths_matching(&self, end: &str) -> Vec<String> {
+    pub(crate) fn paths_matching(&self, end: &str) -> Vec<String> {
         self.paths().matching(end).into_iter().map(|at| self.at(at).path().to_owned()).collect()
     }
 
     /// Returns the positions of the children of the supervisor `above`, in order.
-    pub(in crate::runtime) fn children(&self, above: &str) -> Vec<usize> {
+    pub(crate) fn children(&self, above: &str) -> Vec<usize> {
         let below = self.paths().within(above);
         let mut children = Vec::new();
         let mut rest = below.get(1..).unwrap_or_default();
@@ -193,7 +190,7 @@ impl CompactView {
 
     /// Returns the positions of the rows at and below `top`, and of all rows that their conditions
     /// depend on, in order.
-    pub(in crate::runtime) fn around(&self, top: &str) -> Vec<usize> {
+    pub(crate) fn around(&self, top: &str) -> Vec<usize> {
         let paths = self.paths();
         let mut found = paths.within(top);
         let mut outside = HashSet::new();
@@ -230,10 +227,7 @@ impl CompactView {
     }
 
     /// Returns a view that has only the rows at these positions.
-    pub(in crate::runtime) fn select(
-        &self,
-        positions: impl IntoIterator<Item = usize>,
-    ) -> CompactView {
+    pub(crate) fn select(&self, positions: impl IntoIterator<Item = usize>) -> CompactView {
         let rows: Vec<&CompactRow> = positions.into_iter().map(|at| self.at(at)).collect();
         let chunks = rows
             .chunks(ROWS_PER_CHUNK)
@@ -255,7 +249,7 @@ impl CompactView {
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is
     /// starting or stopping.
-    pub(in crate::runtime) fn count(&self) -> (usize, usize, bool) {
+    pub(crate) fn count(&self) -> (usize, usize, bool) {
         let mut count = Count::default();
         let mut settled = true;
         for row in self.chunks.iter().flat_map(|chunk| chunk.iter()) {
@@ -274,14 +268,14 @@ impl CompactView {
 }
 
 impl CompactRow {
-    pub(in crate::runtime) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         match self {
             CompactRow::Plain(row) => &row.path,
             CompactRow::Full(row) => &row.path,
         }
     }
 
-    pub(in crate::runtime) fn limit(&self) -> Option<Limit> {
+    pub(crate) fn limit(&self) -> Option<Limit> {
         match self {
             CompactRow::Plain(row) => row.has_usual_limit.then_some(USUAL_LIMIT),
             CompactRow::Full(row) => row.limit,
@@ -296,7 +290,7 @@ impl CompactRow {
     }
 
     /// Changes the record, which is in its full form afterwards.
-    pub(in crate::runtime) fn change(&mut self, change: impl FnOnce(&mut ChildState)) {
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut ChildState)) {
         if let CompactRow::Plain(_) = self {
             *self = CompactRow::Full(Arc::new(self.expand().into_owned()));
         }
@@ -306,7 +300,7 @@ impl CompactRow {
     }
 
     /// See [`ChildState::complete_text`].
-    pub(in crate::runtime) fn complete_text(&mut self) {
+    pub(crate) fn complete_text(&mut self) {
         if let CompactRow::Full(child) = self {
             Arc::make_mut(child).complete_text();
         }
@@ -330,9 +324,10 @@ impl PlainRow {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::state::{Moment, samples};
+    use woodward_host::record::view::Row;
+
     use super::*;
-    use crate::record::state::{Moment, samples};
-    use crate::record::view::Row;
 
     fn plain(path: &str, state: State) -> PlainRow {
         let pid = NonZero::new(7);
@@ -402,15 +397,15 @@ mod tests {
     }
 
     proptest::proptest! {
-        #![proptest_config(crate::util::property_tests::seeded())]
+        #![proptest_config(woodward_model::util::property_tests::seeded())]
 
         #[test]
         fn the_rows_around_a_path_give_the_same_conditions_as_the_whole_tree(
             choices in proptest::array::uniform9((0..8usize, 0..5usize, 0..18usize, 0..27usize))
         ) {
             use State::*;
-            use crate::record::analysis::condition::Conditions;
-            use crate::record::view::Health;
+            use woodward_host::record::analysis::condition::Conditions;
+            use woodward_host::record::view::Health;
             const PATHS: [&str; 9] = ["t", "t/a", "t/g", "t/g/a", "t/g/b", "t/g/h", "t/g/h/a", "t/b", "t/c"];
             let row = |(path, (state, reason, waits_for, checks_wait_for)): (&str, (usize, usize, usize, usize))| {
                 let state = [Up, Waiting, Starting, Backoff, Stopping, Stopped, Done, Parked][state];

@@ -5,13 +5,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::os::clock;
-use crate::record::state::ChildState;
-use crate::record::state::last_rows::{LastRow, LastRows};
-use crate::runtime::Handle;
-use crate::runtime::durable::{self, Content, Data};
-use crate::util::input::{READ_TIMEOUT, hang};
-use crate::util::task::spawn;
+use woodward_host::os::clock;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::state::last_rows::{LastRow, LastRows};
+use woodward_model::util::input::{READ_TIMEOUT, hang};
+use woodward_model::util::task::spawn;
+
+use crate::Handle;
+use crate::durable::{self, Content, Data};
 
 /// The least time between two writes, because a small history can be rotated many times a second.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -21,13 +22,13 @@ fn file(history: &Path) -> PathBuf {
 }
 
 /// Returns the rows that are stored beside a history, if it has ever lost events.
-pub(crate) fn read(history: &Path) -> Option<LastRows> {
+pub fn read(history: &Path) -> Option<LastRows> {
     durable::read_json(&file(history), READ_TIMEOUT).ok()?
 }
 
 impl Handle {
     /// Starts the task that stores the rows.
-    pub(in crate::runtime) fn keep_last_rows(&self) {
+    pub(crate) fn keep_last_rows(&self) {
         let Some(history) = self.record.history_directory() else { return };
         let handle = self.clone();
 

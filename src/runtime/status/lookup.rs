@@ -1,31 +1,36 @@
 //! Answers queries about one path from the parts of the view and the plans that concern it. The
 //! cost depends on the size of the answer, not on the size of the tree.
+//!
+//! A query about one path reads only what concerns it. The first query sorts the paths of the view
+//! and of the plan, and later queries search them. A rule for conditions that reads another row
+//! must name it in `inputs` (`host/record/analysis/condition/rules.rs`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
+#[cfg(feature = "full")]
+use woodward_host::record::analysis::condition::{Conditions, Report};
+use woodward_host::record::analysis::condition::{Encoding, ExternalStatus, Externals, json_array};
+use woodward_host::record::analysis::why::Why;
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::ChildState;
+#[cfg(feature = "full")]
+use woodward_host::record::state::Moment;
+use woodward_model::plan::Plan;
+use woodward_model::util::values::timestamps::Timestamp;
+
 use super::runbooks::is_pool;
-use crate::plan::Plan;
-#[cfg(feature = "full")]
-use crate::record::analysis::condition::{Conditions, Report};
-use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, json_array};
-use crate::record::analysis::why::Why;
-use crate::record::format::{is_within, parent};
-use crate::record::state::ChildState;
-#[cfg(feature = "full")]
-use crate::record::state::Moment;
-use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::runtime::{CompactView, Handle};
-use crate::util::values::timestamps::Timestamp;
+use crate::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::{CompactView, Handle};
 
 impl Handle {
     /// Returns when the daemon started, or `None` before its first view.
-    pub(crate) fn started(&self) -> Option<Timestamp> {
+    pub fn started(&self) -> Option<Timestamp> {
         Some(self.view.load().started?.moved(self.clock_jump().unwrap_or(0)))
     }
 
     /// Returns the record of one child, with its times corrected as in [`Handle::view`].
-    pub(crate) fn state_of(&self, path: &str) -> Option<ChildState> {
+    pub fn state_of(&self, path: &str) -> Option<ChildState> {
         let mut child = self.view.load().row(path)?.into_owned();
         child.set_forward(self.clock_jump().unwrap_or(0));
         Some(child)
@@ -33,12 +38,12 @@ impl Handle {
 
     /// Returns the typed records of all children. Their wall-clock times can lag briefly when the
     /// clock is set.
-    pub(crate) fn states(&self) -> Arc<CompactView> {
+    pub fn states(&self) -> Arc<CompactView> {
         self.view.load_full()
     }
 
     /// Returns the records at and below `top`, and those that their conditions depend on.
-    pub(crate) fn states_around(&self, top: &str) -> Vec<ChildState> {
+    pub fn states_around(&self, top: &str) -> Vec<ChildState> {
         let view = self.view.load();
         if top.is_empty() {
             self.corrected_states(&view)
@@ -63,9 +68,9 @@ impl Handle {
 
     /// Returns whether a problem can begin or end without a new view being published.
     #[cfg(feature = "full")]
-    pub(crate) fn needs_survey(&self) -> bool {
-        use crate::record::state::Wanted;
-        use crate::record::view::State;
+    pub fn needs_survey(&self) -> bool {
+        use woodward_host::record::state::Wanted;
+        use woodward_host::record::view::State;
 
         // No event says that a service has become busy.
         if self
@@ -85,20 +90,20 @@ impl Handle {
 
     /// Returns the rows, and then the planned workers, whose path equals `end` or ends with these
     /// components.
-    pub(crate) fn paths_matching(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
+    pub fn paths_matching(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
         let plans = self.plans.load();
         let planned = plans.iter().flat_map(|plan| plan.workers_matching(end));
         (self.view.load().paths_matching(end), planned.map(|worker| worker.path.clone()).collect())
     }
 
     /// Returns a plan with only the child at `path` and the supervisors above it.
-    pub(crate) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
+    pub fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
         Some(Arc::new(plans.iter().find(|plan| is_within(path, plan.id()))?.excerpt(path)))
     }
 
     /// Explains the state of `path`. `zone` is the UTC offset in seconds.
-    pub(crate) fn why(&self, path: &str, zone: i32) -> Why {
+    pub fn why(&self, path: &str, zone: i32) -> Why {
         let view = self.view.load();
         self.record.explain(path, &self.corrected_states(&view.select(view.around(path))), zone)
     }
@@ -138,7 +143,7 @@ impl Handle {
 
     /// Returns the rows at and below `top` with their conditions.
     #[cfg(feature = "full")]
-    pub(crate) fn status_report(&self, top: &str) -> Report {
+    pub fn status_report(&self, top: &str) -> Report {
         let (view, externals) = self.status_sources(top);
         let dropped = self.record.dropped_within(top);
         let mut rows = self.corrected_states(&view);
@@ -153,7 +158,7 @@ impl Handle {
 
     /// Returns the rows at and below `top` with their conditions, as a JSON array. Only one row at a
     /// time is in memory in its full form.
-    pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
+    pub fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
         let (view, externals) = self.status_sources(top);
         let dropped = self.record.dropped_within(top);
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);

@@ -3,7 +3,7 @@
 
 pub(super) mod annotations;
 pub(super) mod compact_view;
-pub(crate) mod last_rows;
+pub mod last_rows;
 mod lookup;
 mod notes;
 pub(super) mod outage;
@@ -11,5 +11,5 @@ pub(super) mod publish;
 pub(super) mod rows;
 mod runbooks;
 mod siblings;
-#[cfg(all(test, feature = "full"))]
-pub(crate) mod testing;
+#[cfg(all(any(test, feature = "testing"), feature = "full"))]
+pub mod testing;

@@ -1,13 +1,13 @@
 //! The notes that `status` prints about the daemon's services as a whole.
 
-use crate::runtime::Handle;
+use crate::Handle;
 
 /// The number of services that a note names.
 const MAX_NAMED: usize = 5;
 
 impl Handle {
     /// Returns one note about all running services whose limits are not enforced, if there are any.
-    pub(crate) fn unenforced_limits_note(&self) -> Option<String> {
+    pub fn unenforced_limits_note(&self) -> Option<String> {
         let mut unenforced = self.os.unenforced_limits();
         if unenforced.is_empty() {
             return None;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
-
-use crate::record::analysis::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
-use crate::record::state::{Proof, STEADY_AFTER};
+use woodward_host::record::analysis::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
+use woodward_host::record::state::{Proof, STEADY_AFTER};
 
 /// The number of failed runs in a row that are no longer chance.
 const LOOP_RUNS: u32 = 3;
@@ -20,14 +19,14 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The time since a generation became ready.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::runtime) struct Run {
-    pub(in crate::runtime) ready: Time,
-    pub(in crate::runtime) work: Work,
+pub(crate) struct Run {
+    pub(crate) ready: Time,
+    pub(crate) work: Work,
 }
 
 /// What the health check has shown about a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::runtime) enum Work {
+pub(crate) enum Work {
     /// It has no check, or has not passed one since it was adopted, held or drained.
     Unknown,
     /// It has neither passed its check nor had an excuse for failing it.
@@ -43,11 +42,7 @@ pub(in crate::runtime) enum Work {
 impl Run {
     /// Notes a check that has passed, and returns the uptime at which it shows work. `file_age` is
     /// set for the check of a file.
-    pub(in crate::runtime) fn pass_check(
-        &mut self,
-        now: Time,
-        file_age: Option<Duration>,
-    ) -> Duration {
+    pub(crate) fn pass_check(&mut self, now: Time, file_age: Option<Duration>) -> Duration {
         let uptime = now.since(self.ready).saturating_sub(file_age.unwrap_or_default());
         self.work = if file_age.is_some() { Work::Wrote(uptime) } else { Work::Answered(uptime) };
 
@@ -55,7 +50,7 @@ impl Run {
     }
 
     /// Returns the time since the last sign of work, if that is known.
-    pub(in crate::runtime) fn idle_for(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn idle_for(&self, now: Time) -> Option<Duration> {
         match self.work {
             Work::Unknown | Work::Suspended => None,
             Work::Unchecked => Some(now.since(self.ready)),
@@ -68,7 +63,7 @@ impl Run {
 
 /// How a run has failed.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::runtime) enum RunEnd {
+pub(crate) enum RunEnd {
     /// It has exited with an error, or has never become ready.
     Crash,
     /// It has stopped passing its health check.
@@ -82,7 +77,7 @@ pub(in crate::runtime) enum RunEnd {
 /// The runs of a service that have failed since it last outlived such runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct FailedRuns {
+pub(crate) struct FailedRuns {
     /// Their number since an operator last started or changed the service.
     count: u32,
     /// How many of those came before the latest failure that ended a run of a minute or more.
@@ -94,14 +89,14 @@ pub(in crate::runtime) struct FailedRuns {
     /// The longest time for which one of them has worked.
     longest: Duration,
     /// How long the latest one has worked, and its generation, which may have several events.
-    pub(in crate::runtime) last: Duration,
-    pub(in crate::runtime) generation: u64,
+    pub(crate) last: Duration,
+    pub(crate) generation: u64,
     /// Whether the latest one never passed its health check.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(in crate::runtime) has_never_worked: bool,
+    pub(crate) has_never_worked: bool,
     /// The time from the last sign of work to the end of the latest one, if it has hung.
     #[serde(skip_serializing_if = "Duration::is_zero")]
-    pub(in crate::runtime) hung_for: Duration,
+    pub(crate) hung_for: Duration,
     /// Whether that hang has followed another one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_hung_again: bool,
@@ -117,18 +112,18 @@ fn is_zero(count: &u32) -> bool {
 impl FailedRuns {
     /// Returns how long a run must last to have outlived these. No two runs fail after exactly the
     /// same time.
-    pub(in crate::runtime) fn uptime_to_outlive(&self) -> Duration {
+    pub(crate) fn uptime_to_outlive(&self) -> Duration {
         (2 * self.longest).clamp(STEADY_AFTER, CRITICAL_AFTER)
     }
 
     /// Returns how long a run must last so that its crash does not continue this series. The first
     /// crash may have ended a long run, which says nothing about the length of the next ones.
-    pub(in crate::runtime) fn uptime_to_forget(&self) -> Duration {
+    pub(crate) fn uptime_to_forget(&self) -> Duration {
         self.uptime_to_outlive().max(PROBLEM_AFTER)
     }
 
     /// Adds a run that has failed at `now`, after `length`.
-    pub(in crate::runtime) fn add(
+    pub(crate) fn add(
         self,
         generation: u64,
         now: Time,
@@ -177,7 +172,7 @@ impl FailedRuns {
     }
 
     /// Returns what is left to remember after a sign of work at `uptime`.
-    pub(in crate::runtime) fn after_work(self, uptime: Duration) -> Option<FailedRuns> {
+    pub(crate) fn after_work(self, uptime: Duration) -> Option<FailedRuns> {
         if self.has_never_worked
             || uptime >= self.uptime_to_forget().max(WORK_PER_HANG * self.hung_for)
         {
@@ -191,12 +186,12 @@ impl FailedRuns {
 
     /// Returns whether a passed check proves nothing by itself, because the hung runs have passed
     /// it too.
-    pub(in crate::runtime) fn needs_work(&self) -> bool {
+    pub(crate) fn needs_work(&self) -> bool {
         self.has_hung_again || self.has_stalled
     }
 
     /// Returns whether the service counts as down until its health check shows that it works.
-    pub(in crate::runtime) fn awaits_work(&self) -> bool {
+    pub(crate) fn awaits_work(&self) -> bool {
         self.has_never_worked || self.needs_work()
     }
 
@@ -206,16 +201,16 @@ impl FailedRuns {
     }
 
     /// Starts counting again after a repair, which still has to outlive these runs.
-    pub(in crate::runtime) fn after_repair(self) -> FailedRuns {
+    pub(crate) fn after_repair(self) -> FailedRuns {
         FailedRuns { longest: self.longest, has_stalled: self.has_stalled, ..FailedRuns::default() }
     }
 
     /// Returns whether the time for which these runs were up counts as downtime.
-    pub(in crate::runtime) fn were_useless(&self) -> bool {
+    pub(crate) fn were_useless(&self) -> bool {
         self.awaits_work() && self.count > 0 || self.count >= LOOP_RUNS
     }
 
-    pub(in crate::runtime) fn proof(&self, needs_check: bool) -> Proof {
+    pub(crate) fn proof(&self, needs_check: bool) -> Proof {
         // A check that has not foreseen repeated crashes cannot show that they are over.
         let is_check_enough =
             needs_check && !self.needs_work() && (self.count < 2 || self.has_never_worked);
@@ -233,8 +228,8 @@ impl FailedRuns {
 
 /// A series of failures between which the child never worked.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::runtime) struct Outage {
-    pub(in crate::runtime) since: Time,
+pub(crate) struct Outage {
+    pub(crate) since: Time,
     /// When the current generation became ready.
     ready: Option<Time>,
     /// When the next attempt is due. It is unknown after a change of the daemon.
@@ -244,16 +239,12 @@ pub(in crate::runtime) struct Outage {
 }
 
 impl Outage {
-    pub(in crate::runtime) fn new(since: Time) -> Outage {
+    pub(crate) fn new(since: Time) -> Outage {
         Outage { since, ready: None, retry: None, has_relapsed: false }
     }
 
     /// Returns the outage after a failure at `now`. A new outage counts from `began`.
-    pub(in crate::runtime) fn after_failure(
-        earlier: Option<Outage>,
-        began: Time,
-        now: Time,
-    ) -> Outage {
+    pub(crate) fn after_failure(earlier: Option<Outage>, began: Time, now: Time) -> Outage {
         let lasts =
             |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
         let outage = earlier.filter(lasts).unwrap_or(Outage::new(began));
@@ -263,7 +254,7 @@ impl Outage {
     }
 
     /// Extends the outage over the failed runs, once they are known to have done no work.
-    pub(in crate::runtime) fn including(self, runs: FailedRuns) -> Outage {
+    pub(crate) fn including(self, runs: FailedRuns) -> Outage {
         if !runs.were_useless() {
             return self;
         }
@@ -271,30 +262,30 @@ impl Outage {
     }
 
     /// Makes the next start count for nothing until it has been shown to work.
-    pub(in crate::runtime) fn relapsed(self) -> Outage {
+    pub(crate) fn relapsed(self) -> Outage {
         Outage { has_relapsed: true, ..self }
     }
 
-    pub(in crate::runtime) fn ready_at(self, time: Time) -> Outage {
+    pub(crate) fn ready_at(self, time: Time) -> Outage {
         Outage { ready: Some(time), retry: Some(time), ..self }
     }
 
-    pub(in crate::runtime) fn retried_at(self, time: Time) -> Outage {
+    pub(crate) fn retried_at(self, time: Time) -> Outage {
         Outage { retry: Some(time), ..self }
     }
 
     /// Returns whether the child has not come up since its last failure.
-    pub(in crate::runtime) fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         self.ready.is_none()
     }
 
     /// Returns whether a start at `now` is the retry that this outage has been waiting for.
-    pub(in crate::runtime) fn expects_start(&self, now: Time) -> bool {
+    pub(crate) fn expects_start(&self, now: Time) -> bool {
         self.retry.is_none_or(|retry| now <= retry + MAX_RETRY_DELAY)
     }
 
     /// Returns the start of the outage, unless the child has come up for the first time since then.
-    pub(in crate::runtime) fn failing_since(&self) -> Option<Time> {
+    pub(crate) fn failing_since(&self) -> Option<Time> {
         (self.ready.is_none() || self.has_relapsed).then_some(self.since)
     }
 }

@@ -13,45 +13,45 @@ use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use woodward_engine::{Engine, PathId, Time, view};
+use woodward_host::os::clock;
+use woodward_model::util::hash::FastMap;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::compact_view::{CompactRow, CompactView, ROWS_PER_CHUNK};
-use crate::os::clock;
-use crate::runtime::plans::path_index::PathIndex;
-use crate::runtime::recovery::boot::InvalidTree;
-use crate::util::hash::FastMap;
-use crate::util::sort::StableSort;
-use crate::util::values::timestamps::Timestamp;
+use crate::plans::path_index::PathIndex;
+use crate::recovery::boot::InvalidTree;
 
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
-pub(in crate::runtime) const MIN_CLOCK_JUMP: u64 = 1000;
+pub(crate) const MIN_CLOCK_JUMP: u64 = 1000;
 /// How often per restart period a row's count of recent restarts is refreshed.
 const REFRESHES_PER_PERIOD: u32 = 10;
 
 /// Lets other tasks wait for the next view.
 #[derive(Default)]
-pub(in crate::runtime) struct Publication {
+pub(crate) struct Publication {
     /// Notified each time a view is published.
     next: Notify,
     /// Whether events have been recorded that the view does not reflect yet.
     behind: AtomicBool,
     /// Whether the daemon stops its trees in order to exit.
-    pub(in crate::runtime) is_shutting_down: AtomicBool,
+    pub(crate) is_shutting_down: AtomicBool,
 }
 
 impl Publication {
     /// Resolves when the next view is published.
-    pub(in crate::runtime) fn next(&self) -> Notified<'_> {
+    pub(crate) fn next(&self) -> Notified<'_> {
         self.next.notified()
     }
 
     /// Returns whether a deferred view is about to be published.
-    pub(in crate::runtime) fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.behind.load(Ordering::Relaxed)
     }
 }
 
 /// Keeps the published view in step with the engine.
-pub(in crate::runtime) struct Publisher {
+pub(crate) struct Publisher {
     view: Arc<ArcSwap<CompactView>>,
     publication: Arc<Publication>,
     chunks: Vec<Arc<Vec<CompactRow>>>,
@@ -84,7 +84,7 @@ pub(in crate::runtime) struct Publisher {
 
 impl Publisher {
     /// Creates a publisher with no rows. `started` is when the daemon started.
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         view: Arc<ArcSwap<CompactView>>,
         publication: Arc<Publication>,
         started: Timestamp,
@@ -112,7 +112,7 @@ impl Publisher {
 
     /// Resets the publisher for a new engine. The current view stays published, and version numbers
     /// continue.
-    pub(in crate::runtime) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         let view = self.view.clone();
         let published = self.publication.clone();
         let started = self.started;
@@ -123,7 +123,7 @@ impl Publisher {
 
     /// Returns by how many milliseconds the wall clock has jumped forward since the last call, if
     /// it has jumped. All rows are then marked as changed.
-    pub(in crate::runtime) fn detect_clock_jump(&mut self) -> Option<i64> {
+    pub(crate) fn detect_clock_jump(&mut self) -> Option<i64> {
         let now = clock::ahead();
         let by =
             now - self.pending_offset.unwrap_or_else(|| self.clock_offset.load(Ordering::Relaxed));
@@ -136,29 +136,29 @@ impl Publisher {
     }
 
     /// Returns when a row must be refreshed even if nothing happens.
-    pub(in crate::runtime) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.refresh_at
     }
 
     /// Marks a row as changed by something outside the engine.
-    pub(in crate::runtime) fn touch(&mut self, path: Option<PathId>) {
+    pub(crate) fn touch(&mut self, path: Option<PathId>) {
         self.changed.extend(path);
     }
 
     /// Makes the next view follow the engine's order, because a path may now belong to another
     /// child.
-    pub(in crate::runtime) fn reorder(&mut self) {
+    pub(crate) fn reorder(&mut self) {
         self.is_reordered = true;
     }
 
     /// Marks rows as changed by the engine.
-    pub(in crate::runtime) fn add_engine_changes(&mut self, changed: &[PathId]) {
+    pub(crate) fn add_engine_changes(&mut self, changed: &[PathId]) {
         self.changed.extend(changed);
         self.uncollected.extend(changed);
     }
 
     /// Returns the paths that the engine has changed since the last call.
-    pub(in crate::runtime) fn take_engine_changes(&mut self, engine: &mut Engine) -> &[PathId] {
+    pub(crate) fn take_engine_changes(&mut self, engine: &mut Engine) -> &[PathId] {
         self.collected.clear();
         std::mem::swap(&mut self.collected, &mut self.uncollected);
         let known = self.collected.len();
@@ -168,23 +168,23 @@ impl Publisher {
     }
 
     /// Returns whether there are unpublished changes.
-    pub(in crate::runtime) fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// Announces that all further views show a shutdown.
-    pub(in crate::runtime) fn announce_shutdown(&self) {
+    pub(crate) fn announce_shutdown(&self) {
         self.publication.is_shutting_down.store(true, Ordering::Relaxed);
     }
 
     /// Announces that the next view is deferred briefly.
-    pub(in crate::runtime) fn defer(&self) {
+    pub(crate) fn defer(&self) {
         self.publication.behind.store(true, Ordering::Relaxed);
     }
 
     /// Publishes a new view if anything has changed. `print` builds a row, and `gone` is called for
     /// each path that no longer exists.
-    pub(in crate::runtime) fn publish(
+    pub(crate) fn publish(
         &mut self,
         engine: &mut Engine,
         invalid: &[InvalidTree],

@@ -5,37 +5,37 @@ use std::sync::Arc;
 
 use woodward_engine::view;
 use woodward_engine::{Engine, Exit, Reason, spec};
+use woodward_host::record::events::fact::{probe, strategy};
+use woodward_host::record::events::typed::CauseAndIntent;
+use woodward_host::record::state::{Cause, ChildState, Hold, Local, Moment, Wanted};
+use woodward_host::record::view::{Exhausted, HealthRecord, Kind, Limit, State};
+use woodward_model::plan::external::External;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::annotations::{Annotation, Annotations};
 use super::compact_view::{CompactRow, PlainRow, USUAL_LIMIT};
-use crate::plan::external::External;
-use crate::record::events::fact::{probe, strategy};
-use crate::record::events::typed::CauseAndIntent;
-use crate::record::state::{Cause, ChildState, Hold, Local, Moment, Wanted};
-use crate::record::view::{Exhausted, HealthRecord, Kind, Limit, State};
-use crate::runtime::Who;
-use crate::runtime::plans::table::{WorkerEntry, WorkerTable};
-use crate::runtime::probes::readiness::with_last_result;
-use crate::util::values::timestamps::Timestamp;
+use crate::Who;
+use crate::plans::table::{WorkerEntry, WorkerTable};
+use crate::probes::readiness::with_last_result;
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
-pub(in crate::runtime) struct RuntimeDetails {
-    pub(in crate::runtime) pid: Option<i32>,
-    pub(in crate::runtime) status: Option<String>,
-    pub(in crate::runtime) health: Option<HealthRecord>,
+pub(crate) struct RuntimeDetails {
+    pub(crate) pid: Option<i32>,
+    pub(crate) status: Option<String>,
+    pub(crate) health: Option<HealthRecord>,
     /// Whether `health` has the results of a health check, and not only of a memory mark.
-    pub(in crate::runtime) is_checked: bool,
+    pub(crate) is_checked: bool,
     /// The number of output lines that were dropped.
-    pub(in crate::runtime) dropped: u64,
+    pub(crate) dropped: u64,
     /// Why the provider or device of an external child cannot be observed.
-    pub(in crate::runtime) unobserved: Option<Box<str>>,
+    pub(crate) unobserved: Option<Box<str>>,
     /// Whether an operator has stopped the provider of an external child.
-    pub(in crate::runtime) provider_stopped: bool,
+    pub(crate) provider_stopped: bool,
     /// Why the last attempt of the readiness probe failed.
-    pub(in crate::runtime) probe_failure: Option<String>,
+    pub(crate) probe_failure: Option<String>,
     /// The bare mount point that holds its start back.
-    pub(in crate::runtime) awaited_mount: Option<crate::util::fstab::MountPoint>,
+    pub(crate) awaited_mount: Option<woodward_model::util::fstab::MountPoint>,
 }
 
 impl RuntimeDetails {
@@ -68,7 +68,7 @@ impl RuntimeDetails {
 impl Annotations {
     /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child
     /// has no row when its last events are recorded.
-    pub(in crate::runtime) fn standing(
+    pub(crate) fn standing(
         &self,
         path: &str,
         row: Option<&view::Row>,
@@ -85,7 +85,7 @@ impl Annotations {
 
     /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in
     /// the text.
-    pub(in crate::runtime) fn build_row(
+    pub(crate) fn build_row(
         &self,
         engine: &Engine,
         row: &view::Row,

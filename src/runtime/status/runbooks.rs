@@ -2,16 +2,17 @@
 
 use std::collections::HashMap;
 
+use woodward_host::record::format::parent;
+use woodward_host::record::state::ChildState;
+use woodward_model::util::secrets::hide;
+
 use super::compact_view::CompactView;
-use crate::record::format::parent;
-use crate::record::state::ChildState;
-use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::util::secrets::hide;
+use crate::plans::running_plan::{RunningPlan, WorkerRef};
 
 #[cfg(feature = "full")]
-impl crate::runtime::Handle {
+impl crate::Handle {
     /// Returns the links by path. An instance has the link of its template.
-    pub(crate) fn runbooks(&self) -> HashMap<String, String> {
+    pub fn runbooks(&self) -> HashMap<String, String> {
         let plans = self.plans.load();
         let workers =
             plans.iter().flat_map(|plan| plan.workers.iter().map(|worker| (&**plan, worker)));
@@ -20,12 +21,12 @@ impl crate::runtime::Handle {
 }
 
 /// Returns whether a row is that of a supervisor whose children are instances of a template.
-pub(in crate::runtime) fn is_pool(row: &ChildState) -> bool {
+pub(crate) fn is_pool(row: &ChildState) -> bool {
     row.strategy.as_deref() == Some("simple_one_for_one")
 }
 
 /// Returns the links of these workers, and of their instances in `view`.
-pub(in crate::runtime) fn find<'a>(
+pub(crate) fn find<'a>(
     workers: impl IntoIterator<Item = (&'a RunningPlan, &'a WorkerRef)>,
     view: &CompactView,
 ) -> HashMap<String, String> {

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use woodward_engine::Time;
-
-use crate::record::events::meaning::BLAME_DELAY;
-use crate::record::format::{is_within, range_within};
-use crate::record::state::StoppedFor;
+use woodward_host::record::events::meaning::BLAME_DELAY;
+use woodward_host::record::format::{is_within, range_within};
+use woodward_host::record::state::StoppedFor;
 
 #[derive(Default)]
 pub(super) struct StoppedSiblings(BTreeMap<Box<str>, StoppedFor>);

@@ -9,29 +9,29 @@ use std::time::Duration;
 use woodward_engine::{
     Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Input, Output, ReqId, Time, Verb, What,
 };
+use woodward_host::record::events::fact::{Extras, FactContext, FactLine};
+use woodward_host::record::events::typed::{self, Marks};
+use woodward_host::record::state::{Cause, ChildState, JobState, LastRun};
+use woodward_host::record::view::{HealthRecord, State};
 
-use crate::record::events::fact::{Extras, FactContext, FactLine};
-use crate::record::events::typed::{self, Marks};
-use crate::record::state::{Cause, ChildState, JobState, LastRun};
-use crate::record::view::{HealthRecord, State};
-use crate::runtime::plans::running_plan::RunningPlan;
-use crate::runtime::plans::table::WorkerTable;
-use crate::runtime::status::annotations::{Annotations, Circumstances};
-use crate::runtime::status::outage::{Run, Work};
-use crate::runtime::status::rows::RuntimeDetails;
+use crate::plans::running_plan::RunningPlan;
+use crate::plans::table::WorkerTable;
+use crate::status::annotations::{Annotations, Circumstances};
+use crate::status::outage::{Run, Work};
+use crate::status::rows::RuntimeDetails;
 
 /// While it is broken, it cannot be started.
-pub(crate) const BROKER: &str = "t/broker";
+pub const BROKER: &str = "t/broker";
 /// It needs the broker only to start. While it is broken, it dies of SIGSEGV.
-pub(crate) const RECORDER: &str = "t/recorder";
+pub const RECORDER: &str = "t/recorder";
 /// While it is broken, it exits 20 seconds after each start.
-pub(crate) const DRIVER: &str = "t/driver";
+pub const DRIVER: &str = "t/driver";
 /// While it is broken, it writes its file only at its start. The file may be two intervals old.
-pub(crate) const WRITER: &str = "t/writer";
+pub const WRITER: &str = "t/writer";
 /// While it is broken, it answers only the first probe of each run.
-pub(crate) const SERVER: &str = "t/server";
+pub const SERVER: &str = "t/server";
 /// A job with a slow `before_start` hook. While it is broken, its runs fail.
-pub(crate) const UPLOAD: &str = "t/upload";
+pub const UPLOAD: &str = "t/upload";
 
 const TREE: &str = r#"id = "t"
 order = "dependencies"
@@ -55,7 +55,7 @@ struct Process {
 }
 
 #[derive(Default)]
-pub(crate) struct VirtualHost {
+pub struct VirtualHost {
     pub now: u64,
     pub broken: BTreeSet<&'static str>,
     pub events: Vec<FactLine>,
@@ -70,7 +70,7 @@ pub(crate) struct VirtualHost {
 }
 
 impl VirtualHost {
-    pub(crate) fn new(interval: u64) -> VirtualHost {
+    pub fn new(interval: u64) -> VirtualHost {
         let retry = (interval / 1000).max(60);
         let limit = format!(
             "limit = {{ intensity = 3, period = '5m', exhausted = 'park', retry_after = '{retry}s' }}"
@@ -79,7 +79,8 @@ impl VirtualHost {
         file.as_file()
             .write_all(TREE.replace("LIMIT", &limit).as_bytes())
             .expect("it can be written");
-        let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
+        let plan =
+            woodward_model::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
 
         let mut host = VirtualHost { interval, ..VirtualHost::default() };
         host.table.add(Arc::new(RunningPlan::new(plan)));
@@ -88,18 +89,18 @@ impl VirtualHost {
     }
 
     /// Starts the tree, of which only the history and the result of the job are left.
-    pub(crate) fn boot(&mut self) {
+    pub fn boot(&mut self) {
         (self.engine, self.annotations) = Default::default();
         self.record(FactLine::note(self.now, 0, "", 0, "daemon_started", String::new()));
         self.request(Verb::AddTree(Box::new(self.table.trees().remove(0))));
     }
 
-    pub(crate) fn shut_down(&mut self) {
+    pub fn shut_down(&mut self) {
         self.request(Verb::StopTree);
     }
 
     /// Returns whether a service really does its work.
-    pub(crate) fn works(&self, path: &str) -> bool {
+    pub fn works(&self, path: &str) -> bool {
         if path == UPLOAD {
             return self.last_run == Some(LastRun::Succeeded);
         }
@@ -108,7 +109,7 @@ impl VirtualHost {
     }
 
     /// Does everything that is due by now.
-    pub(crate) fn advance(&mut self) {
+    pub fn advance(&mut self) {
         for path in self.processes.keys().cloned().collect::<Vec<_>>() {
             self.run_process(&path);
         }
@@ -253,7 +254,7 @@ impl VirtualHost {
         self.events.push(FactLine { seq: self.events.len() as u64 + 1, ..line });
     }
 
-    pub(crate) fn rows(&self) -> Vec<ChildState> {
+    pub fn rows(&self) -> Vec<ChildState> {
         let mut rows = Vec::new();
 
         for row in self.engine.rows() {

@@ -3,7 +3,7 @@
 use super::protocol::{ListenerState, Protocol};
 
 /// Checks that the boundaries of reads do not matter, and that a result may contain any bytes.
-pub(crate) fn event_listener(output: &[u8]) {
+pub fn event_listener(output: &[u8]) {
     for is_adopted in [false, true] {
         for state in [ListenerState::Acknowledged, ListenerState::Ready, ListenerState::Busy] {
             let whole = receive(is_adopted, state, output, usize::MAX);

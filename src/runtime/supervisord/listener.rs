@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::time::sleep;
+use woodward_model::plan::supervisord::{Level, Program, ResultHandler};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::protocol::{ListenerState, Protocol};
 use super::{Listener, Supervisord};
-use crate::plan::supervisord::{Level, Program, ResultHandler};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The pause after a rejected event or invalid output, which keeps a faulty listener from using up
 /// the CPU.
@@ -24,7 +24,7 @@ const PENALTY: Duration = Duration::from_millis(50);
 const READ_SIZE: usize = 64 << 10;
 
 /// One run of a listener.
-pub(in crate::runtime) struct Run {
+pub(crate) struct Run {
     pub path: Arc<str>,
     pub generation: u64,
     pub program: Arc<Program>,
@@ -46,10 +46,7 @@ pub(super) fn share(end: impl Into<OwnedFd>) -> io::Result<Arc<OwnedFd>> {
 
 impl Supervisord {
     /// Creates the pipes of a listener, and returns its standard input and output.
-    pub(in crate::runtime) fn open_listener(
-        self: &Arc<Self>,
-        run: Run,
-    ) -> io::Result<[Arc<OwnedFd>; 2]> {
+    pub(crate) fn open_listener(self: &Arc<Self>, run: Run) -> io::Result<[Arc<OwnedFd>; 2]> {
         let (stdin, input) = io::pipe()?;
         let (output, stdout) = io::pipe()?;
         let theirs = [share(stdin)?, share(stdout)?];
@@ -64,7 +61,7 @@ impl Supervisord {
     }
 
     /// Continues with a listener that an earlier daemon has started.
-    pub(in crate::runtime) fn adopt_listener(self: &Arc<Self>, run: Run) {
+    pub(crate) fn adopt_listener(self: &Arc<Self>, run: Run) {
         let name = run.program.name.clone();
         let result = match kept_names(run.generation).map(|name| self.os.kept(&name)) {
             [Some(input), Some(output)] => self.connect(run, &[input, output], true),

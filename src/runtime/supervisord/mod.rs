@@ -4,12 +4,12 @@
 //! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the
 //! pipes. `remote` has what only the XML-RPC interface needs.
 
-#[cfg(all(feature = "full", any(test, fuzzing)))]
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
 pub(super) mod fuzz;
 mod listener;
 mod pool;
 mod process;
-pub(crate) mod programs;
+pub mod programs;
 mod protocol;
 mod remote;
 
@@ -21,19 +21,20 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use woodward_engine::{Fact, FailedStart, What};
+use woodward_host::os::{Os, clock};
+use woodward_host::record::events::fact::Extras;
+use woodward_host::record::{ProgramOutput, Record};
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::supervisord::{Level, Program};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::plans::running_plan::RunningPlan;
-use crate::os::{Os, clock};
-use crate::plan::ChildPath;
-use crate::plan::supervisord::{Level, Program};
-use crate::record::events::fact::Extras;
-use crate::record::{ProgramOutput, Record};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 pub(super) use listener::Run;
 use pool::{Notification, Pool};
 use process::{Input, Process, Report};
-pub(crate) use remote::{LastRun, ServerReload, ServerReloads};
+pub use remote::ServerReload;
+pub(crate) use remote::{LastRun, ServerReloads};
 
 /// The periods of the tick events, in seconds.
 const TICKS: [u64; 3] = [5, 60, 3600];

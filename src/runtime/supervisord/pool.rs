@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::plan::supervisord::Subscription;
+use woodward_model::plan::supervisord::Subscription;
 
 /// The most bytes that a pool buffers, however large its `buffer_size` is.
 const MAX_BYTES: usize = 16 << 20;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use woodward_engine::Exit;
-
-use crate::plan::supervisord::{Level, Program};
-use crate::record::format;
+use woodward_host::record::format;
+use woodward_model::plan::supervisord::{Level, Program};
 
 /// A state of a process under supervisord.
 #[derive(Clone, Copy, Debug, PartialEq)]

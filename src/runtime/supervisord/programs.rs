@@ -8,23 +8,23 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use woodward_model::import::supervisord::details::Details;
+use woodward_model::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
+use woodward_model::safe_path;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn_blocking;
 
 use super::ServerReloads;
-use crate::import::supervisord::details::Details;
-use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
-use crate::runtime::apply::{Operation, Refused, Wanted};
-use crate::runtime::changes::{Changes, Terms};
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::runtime::{Handle, Who};
-use crate::safe_path;
-use crate::tree::{self, Files, Options};
-use crate::util::diagnostic::Severity;
-use crate::util::report::Failure;
-use crate::util::task::spawn_blocking;
+use crate::apply::{Operation, Refused, Wanted};
+use crate::changes::{Changes, Terms};
+use crate::recovery::applied::{Applied, Source};
+use crate::{Handle, Who};
 
 /// The groups of one tree.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub struct Listing {
     pub tree: String,
     pub file: String,
     pub groups: Vec<Group>,
@@ -36,7 +36,7 @@ pub(crate) struct Listing {
 /// A change to the groups of a tree. It leaves the other groups as they are, even if the file has
 /// changed them.
 #[derive(Clone)]
-pub(crate) enum GroupChange {
+pub enum GroupChange {
     Add(String),
     /// Removes this group, or all groups.
     Remove(Option<String>),
@@ -44,11 +44,7 @@ pub(crate) enum GroupChange {
 
 impl GroupChange {
     /// Returns the text of the tree after this change. It blocks on the file system.
-    pub(in crate::runtime) fn new_text(
-        &self,
-        applied: &Applied,
-        source: &Source,
-    ) -> Result<String, Refused> {
+    pub(crate) fn new_text(&self, applied: &Applied, source: &Source) -> Result<String, Refused> {
         let mut programs = running(applied, source).ok_or_else(|| not_supervisord(&source.id))?;
         match self {
             GroupChange::Remove(name) => programs.remove(name.as_deref()),
@@ -64,7 +60,7 @@ impl GroupChange {
     }
 }
 
-pub(in crate::runtime) fn not_supervisord(tree: &str) -> Refused {
+pub(crate) fn not_supervisord(tree: &str) -> Refused {
     Refused::Broken(format!(
         "cannot change the programs of {tree}: no supervisord.conf runs under this name"
     ))
@@ -97,7 +93,7 @@ fn terms(who: Who) -> Terms {
 
 /// The groups of all trees that run from a `supervisord.conf`.
 #[derive(Clone)]
-pub(crate) struct ProgramGroups {
+pub struct ProgramGroups {
     applied: Arc<ArcSwap<Applied>>,
     changes: Changes,
     servers: Option<ServerReloads>,
@@ -105,7 +101,7 @@ pub(crate) struct ProgramGroups {
 
 impl Handle {
     /// Returns the interface to supervisord's groups.
-    pub(crate) fn program_groups(&self) -> ProgramGroups {
+    pub fn program_groups(&self) -> ProgramGroups {
         ProgramGroups {
             applied: self.applied.clone(),
             changes: self.changes(),
@@ -117,11 +113,7 @@ impl Handle {
 impl ProgramGroups {
     /// Returns the groups that are in use or, with `from_file`, those that the files have now. It
     /// blocks on the file system.
-    pub(crate) fn list(
-        &self,
-        only: Option<&str>,
-        from_file: bool,
-    ) -> Result<Vec<Listing>, Refused> {
+    pub fn list(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
         let applied = self.applied.load_full();
         let mut listings = Vec::new();
         for source in
@@ -141,20 +133,20 @@ impl ProgramGroups {
     }
 
     /// Returns the ID of the tree that was started by calling woodward as `supervisord`.
-    pub(crate) fn drop_in_tree(&self) -> Option<String> {
+    pub fn drop_in_tree(&self) -> Option<String> {
         let applied = self.applied.load();
         let is_drop_in =
             |source: &&Source| source.vars.iter().any(|(name, _)| name == TREE_VARIABLE);
         applied.sources().iter().find(is_drop_in).map(|source| source.id.clone())
     }
 
-    pub(crate) fn has_other_trees(&self, tree: &str) -> bool {
+    pub fn has_other_trees(&self, tree: &str) -> bool {
         self.applied.load().sources().iter().any(|source| source.id != tree)
     }
 
     /// Creates the `AUTO` log files in the background. Scripts expect them even before a program
     /// has started.
-    pub(crate) fn create_automatic_logs(&self) {
+    pub fn create_automatic_logs(&self) {
         let groups = self.clone();
         // A thread of the runtime would stay, and a container may have few PIDs. Without a thread,
         // each file appears when its program starts.
@@ -170,12 +162,7 @@ impl ProgramGroups {
 
     /// Applies a change. It waits until removed processes have exited, but not until added ones are
     /// up.
-    pub(crate) async fn change(
-        &self,
-        tree: &str,
-        change: GroupChange,
-        who: Who,
-    ) -> Result<(), Failure> {
+    pub async fn change(&self, tree: &str, change: GroupChange, who: Who) -> Result<(), Failure> {
         let is_removal = matches!(change, GroupChange::Remove(_));
         let mut following =
             self.changes.submit(Operation::Groups(tree.to_owned(), change), terms(who));
@@ -190,7 +177,7 @@ impl ProgramGroups {
 
     /// Checks the file of a tree, and applies its server sections. The returned future stops all
     /// programs, and then starts those of the file.
-    pub(crate) async fn reload(
+    pub async fn reload(
         &self,
         tree: String,
         who: Who,

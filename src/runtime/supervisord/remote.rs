@@ -13,25 +13,25 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use woodward_engine::Exit;
+use woodward_host::os::clock;
+use woodward_model::plan::supervisord::IGNORED_SIGNALS;
+use woodward_model::util::sync::Locked;
 
 use super::Supervisord;
 use super::listener::share;
 use super::process::{Input, Process, ProcessState};
-use crate::os::clock;
-use crate::plan::supervisord::IGNORED_SIGNALS;
-use crate::runtime::Handle;
-use crate::util::sync::Locked;
+use crate::Handle;
 
 /// The time that a process has for reading input that does not fit into its pipe.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to apply the server sections of a file, and the channel for its result.
-pub(crate) type ServerReload = (PathBuf, oneshot::Sender<Result<(), String>>);
+pub type ServerReload = (PathBuf, oneshot::Sender<Result<(), String>>);
 pub(crate) type ServerReloads = mpsc::UnboundedSender<ServerReload>;
 
 /// The latest run of a process. A new daemon does not know the runs that began before it.
 #[derive(Clone, Default)]
-pub(crate) struct LastRun {
+pub struct LastRun {
     /// When the process was last started, and when it last exited, in seconds since 1970, or 0.
     pub start: u64,
     pub stop: u64,
@@ -79,14 +79,14 @@ fn input_name(path: &str) -> String {
 
 impl Supervisord {
     /// Returns the signals that a program starts with ignored, with bit n-1 for signal n.
-    pub(in crate::runtime) fn ignored_signals(&self) -> u64 {
+    pub(crate) fn ignored_signals(&self) -> u64 {
         IGNORED_SIGNALS | self.record.drop_in().map_or(0, |options| options.ignored_signals)
     }
 
     /// Creates the standard input of a program, if a client could write to it. The pipe is open for
     /// both reading and writing, so that one descriptor is enough and the program never reads
     /// an end of file.
-    pub(in crate::runtime) fn open_input(&self, path: &str) -> io::Result<Option<Arc<OwnedFd>>> {
+    pub(crate) fn open_input(&self, path: &str) -> io::Result<Option<Arc<OwnedFd>>> {
         if self.record.drop_in().is_none() {
             return Ok(None);
         }
@@ -113,7 +113,7 @@ impl Supervisord {
 
 impl Handle {
     /// Returns the requests that each reload makes from now on.
-    pub(crate) fn receive_server_reloads(&self) -> mpsc::UnboundedReceiver<ServerReload> {
+    pub fn receive_server_reloads(&self) -> mpsc::UnboundedReceiver<ServerReload> {
         let (sender, receiver) = mpsc::unbounded_channel();
         if let Some(hub) = self.supervisord.locked().upgrade() {
             hub.state.locked().server_reloads = Some(sender);
@@ -121,16 +121,16 @@ impl Handle {
         receiver
     }
 
-    pub(in crate::runtime) fn server_reloads(&self) -> Option<ServerReloads> {
+    pub(crate) fn server_reloads(&self) -> Option<ServerReloads> {
         self.supervisord.locked().upgrade()?.state.locked().server_reloads.clone()
     }
 
     /// Returns the PID that stands for supervisord, which is that of the keeper.
-    pub(crate) fn supervisord_pid(&self) -> i32 {
+    pub fn supervisord_pid(&self) -> i32 {
         self.os.keeper()
     }
 
-    pub(crate) fn last_run(&self, path: &str) -> LastRun {
+    pub fn last_run(&self, path: &str) -> LastRun {
         let Some(hub) = self.supervisord.locked().upgrade() else { return LastRun::default() };
         let state = hub.state.locked();
 
@@ -141,14 +141,14 @@ impl Handle {
     }
 
     /// Sends a `REMOTE_COMMUNICATION` event to the listeners of a tree.
-    pub(crate) fn send_remote_event(&self, tree: &str, kind: &str, data: &str) {
+    pub fn send_remote_event(&self, tree: &str, kind: &str, data: &str) {
         let Some(hub) = self.supervisord.locked().upgrade() else { return };
         let payload = format!("type:{kind}\n{data}");
         hub.emit(&mut hub.state.locked(), tree, "REMOTE_COMMUNICATION", payload.as_bytes());
     }
 
     /// Writes to the standard input of a program.
-    pub(crate) async fn send_input(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
+    pub async fn send_input(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
         let kept = self.os.kept(&input_name(path)).ok_or(io::ErrorKind::BrokenPipe)?;
         // The program's own descriptor blocks, so the daemon needs another one.
         let mut pipe =

@@ -1,16 +1,16 @@
 //! The systemd unit that runs woodward itself, and the properties of units.
 
-pub(crate) mod claim;
+pub mod claim;
 #[cfg(feature = "full")]
-pub(crate) mod own_unit;
+pub mod own_unit;
 #[cfg(feature = "full")]
-pub(crate) mod properties;
+pub mod properties;
 #[cfg(feature = "full")]
 mod queries;
 #[cfg(feature = "full")]
-pub(crate) mod stop_order;
+pub mod stop_order;
 #[cfg(feature = "full")]
-pub(crate) mod user_timeout;
+pub mod user_timeout;
 
 /// The path of the processes that call systemd in the background. No child can have a path that
 /// starts with `+`.

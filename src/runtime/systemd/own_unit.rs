@@ -9,16 +9,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
+use woodward_host::os::{ExitStatus, Os, procfs};
+use woodward_model::util::report::print_stderr;
 
 use super::properties::{ActiveState, UnitProperties};
-use crate::os::{ExitStatus, Os, procfs};
-use crate::runtime::command;
-use crate::util::report::print_stderr;
+use crate::command;
 
 /// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not
 /// restart woodward anyway. The timeout is long because a busy systemd takes seconds to respond,
 /// and would restart a woodward that gave up early.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The path of the `systemctl` processes in the keeper. No child can have a path that starts with
 /// `+`.
 const NAME: &str = "+own-unit";
@@ -27,7 +27,7 @@ const PROPERTIES: &str = "--property=MainPID,ActiveState,SubState,Restart,Job,NR
 
 /// A systemd service unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Unit {
+pub struct Unit {
     name: String,
     /// Whether the unit belongs to a user's service manager.
     is_user_unit: bool,
@@ -55,7 +55,7 @@ impl Unit {
         })
     }
 
-    pub fn is_user_unit(&self) -> bool {
+    pub(crate) fn is_user_unit(&self) -> bool {
         self.is_user_unit
     }
 
@@ -85,7 +85,7 @@ impl Display for Unit {
 
 /// The state of a unit, as reported by `systemctl show`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UnitState {
+pub struct UnitState {
     main: i32,
     active: ActiveState,
     sub: String,
@@ -150,14 +150,14 @@ pub struct OwnUnit {
 }
 
 impl OwnUnit {
-    pub(crate) fn new(os: Os) -> OwnUnit {
+    pub fn new(os: Os) -> OwnUnit {
         OwnUnit { os, to_stop: Arc::default(), lock: Arc::default() }
     }
 
     /// Arranges for the unit to be stopped at the end of a requested shutdown. Fails with the unit
     /// and a reason if systemd would restart woodward and this daemon is not permitted to stop
     /// the unit.
-    pub(crate) async fn prepare_shutdown(&self) -> Result<(), (Unit, String)> {
+    pub async fn prepare_shutdown(&self) -> Result<(), (Unit, String)> {
         let Some(unit) = Unit::containing(self.os.keeper()) else { return Ok(()) };
         // If systemd does not respond, it will not restart anything either.
         let Ok(state) =
@@ -188,7 +188,7 @@ impl OwnUnit {
 
     /// Stops the unit if [`OwnUnit::prepare_shutdown`] arranged for that. Call it just before the
     /// daemon exits.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         let Some(unit) = self.to_stop.get() else { return };
         let state =
             self.run_systemctl(&unit.show_command()).await.map(|answer| UnitState::parse(&answer));

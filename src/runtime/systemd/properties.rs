@@ -1,27 +1,27 @@
 //! Parses the output of `systemctl show`.
 
 /// The properties that show how the last run of a unit has ended.
-pub(crate) const RUN_PROPERTIES: &str = "ActiveState,Result,RemainAfterExit,ExecMainExitTimestampMonotonic,\
+pub const RUN_PROPERTIES: &str = "ActiveState,Result,RemainAfterExit,ExecMainExitTimestampMonotonic,\
     InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic";
 
 /// The output of `systemctl show` for one unit.
 #[derive(Default)]
-pub(crate) struct UnitProperties(Vec<(String, String)>);
+pub struct UnitProperties(Vec<(String, String)>);
 
 impl UnitProperties {
     /// Parses the output for one unit. For several units, [`UnitProperties::all`] returns the
     /// values of each.
-    pub(crate) fn parse(text: &str) -> UnitProperties {
+    pub fn parse(text: &str) -> UnitProperties {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         UnitProperties(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     /// Parses the output for several units, in their order.
-    pub(crate) fn parse_each(text: &str) -> Vec<UnitProperties> {
+    pub fn parse_each(text: &str) -> Vec<UnitProperties> {
         text.split_terminator("\n\n").map(UnitProperties::parse).collect()
     }
 
-    pub(crate) fn active_state(&self) -> ActiveState {
+    pub fn active_state(&self) -> ActiveState {
         match self.get("ActiveState") {
             "" => ActiveState::Unknown,
             "active" => ActiveState::Active,
@@ -36,12 +36,12 @@ impl UnitProperties {
     }
 
     /// Returns the commands of a property such as `ExecStartPre`.
-    pub(crate) fn commands<'p>(&'p self, name: &'p str) -> impl Iterator<Item = ExecCommand<'p>> {
+    pub fn commands<'p>(&'p self, name: &'p str) -> impl Iterator<Item = ExecCommand<'p>> {
         self.all(name).filter_map(ExecCommand::parse)
     }
 
     /// Returns the value of a property, or an empty string.
-    pub(crate) fn get<'p>(&'p self, name: &'p str) -> &'p str {
+    pub fn get<'p>(&'p self, name: &'p str) -> &'p str {
         self.all(name).next().unwrap_or_default()
     }
 
@@ -57,16 +57,16 @@ impl UnitProperties {
     }
 
     /// Returns the value of a numeric property, or 0.
-    pub(crate) fn number(&self, name: &str) -> u64 {
+    pub fn number(&self, name: &str) -> u64 {
         self.get(name).parse().unwrap_or_default()
     }
 
     /// Returns whether systemd has queued or begun a start, stop or reload of the unit.
-    pub(crate) fn has_job(&self) -> bool {
+    pub fn has_job(&self) -> bool {
         !["", "0"].contains(&self.get("Job"))
     }
 
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         matches!(
             self.active_state(),
             ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing
@@ -75,13 +75,13 @@ impl UnitProperties {
 
     /// Returns whether a unit that is down was stopped while it was up. It needs
     /// [`RUN_PROPERTIES`].
-    pub(crate) fn was_stopped(&self) -> bool {
+    pub fn was_stopped(&self) -> bool {
         self.was_up() && !self.has_exited() && self.get("Result") != "watchdog"
     }
 
     /// Returns whether a unit that is down has exited normally by itself. It needs
     /// [`RUN_PROPERTIES`].
-    pub(crate) fn has_finished(&self) -> bool {
+    pub fn has_finished(&self) -> bool {
         self.was_up() && self.has_exited() && self.get("Result") == "success"
     }
 
@@ -99,14 +99,14 @@ impl UnitProperties {
     }
 
     /// Returns the values of a property that has one line for each.
-    pub(crate) fn all<'p>(&'p self, name: &'p str) -> impl Iterator<Item = &'p str> {
+    pub fn all<'p>(&'p self, name: &'p str) -> impl Iterator<Item = &'p str> {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 }
 
 /// The property `ActiveState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ActiveState {
+pub enum ActiveState {
     Active,
     Reloading,
     Refreshing,
@@ -122,26 +122,26 @@ pub(crate) enum ActiveState {
 }
 
 impl ActiveState {
-    pub(crate) fn is_down(self) -> bool {
+    pub fn is_down(self) -> bool {
         matches!(self, ActiveState::Inactive | ActiveState::Failed)
     }
 
-    pub(crate) fn is_changing(self) -> bool {
+    pub fn is_changing(self) -> bool {
         matches!(self, ActiveState::Activating | ActiveState::Deactivating)
     }
 }
 
 /// A command of a unit, with the result of its last run.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ExecCommand<'p> {
+pub struct ExecCommand<'p> {
     /// The command line. systemctl does not quote it, so an argument with spaces becomes several
     /// words.
-    pub(crate) words: Vec<&'p str>,
-    pub(crate) ignores_errors: bool,
+    pub words: Vec<&'p str>,
+    pub ignores_errors: bool,
     /// The process ID, unless systemd has not created a process.
-    pub(crate) pid: Option<u32>,
+    pub pid: Option<u32>,
     /// The exit code, unless the process still runs or was killed.
-    pub(crate) exit_code: Option<u8>,
+    pub exit_code: Option<u8>,
 }
 
 impl<'p> ExecCommand<'p> {
@@ -169,7 +169,7 @@ impl<'p> ExecCommand<'p> {
     }
 
     /// Returns the arguments, if this command calls `woodward units SUBCOMMAND`.
-    pub(crate) fn helper_arguments(&self, subcommand: &str) -> Option<&[&'p str]> {
+    pub fn helper_arguments(&self, subcommand: &str) -> Option<&[&'p str]> {
         let at = self.words.windows(2).position(|pair| pair == ["units", subcommand])?;
         Some(&self.words[at + 2..])
     }

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use woodward_host::os::{ExitStatus, Os, Program};
+
 use super::HELPER;
 use super::own_unit::TIMEOUT;
 use super::properties::UnitProperties;
-use crate::os::{ExitStatus, Os, Program};
-use crate::runtime::plans::running_plan::RunningPlan;
-use crate::runtime::{Handle, command};
+use crate::plans::running_plan::RunningPlan;
+use crate::{Handle, command};
 
 /// The most output of one call.
 const MAX_OUTPUT: usize = 16 << 20;

@@ -3,26 +3,27 @@
 
 use std::time::Duration;
 
+use woodward_model::plan::Plan;
+use woodward_model::plan::outline::counted_stop;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::systemd_values;
+use woodward_model::util::values::durations;
+
 use super::own_unit::Unit;
 use super::properties::UnitProperties;
 use super::queries::{self, PlanVersion};
-use crate::plan::Plan;
-use crate::plan::outline::counted_stop;
-use crate::runtime::Handle;
-use crate::util::report::print_stderr;
-use crate::util::systemd_values;
-use crate::util::values::durations;
+use crate::Handle;
 
 /// The property of [`manager_unit`] that [`warning`] needs.
-pub(crate) const PROPERTY: &str = "TimeoutStopUSec";
+pub const PROPERTY: &str = "TimeoutStopUSec";
 
 /// Returns the system unit that runs this user's service manager.
-pub(crate) fn manager_unit() -> String {
+pub fn manager_unit() -> String {
     format!("user@{}.service", nix::unistd::geteuid())
 }
 
 /// Returns the warning for a tree that runs under `manager`, if it needs one.
-pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
+pub fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
     let text = manager.get(PROPERTY);
     let allowed =
         systemd_values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
@@ -42,7 +43,7 @@ pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
 }
 
 /// Prints the warnings of a daemon that runs as a user's unit, and the new ones after each apply.
-pub(crate) async fn follow(handle: Handle) {
+pub async fn follow(handle: Handle) {
     if !Unit::containing(handle.os.keeper()).is_some_and(|unit| unit.is_user_unit()) {
         return;
     }

@@ -9,8 +9,8 @@ use woodward_engine::effect::{ErrorKind, TreeEnd};
 use woodward_engine::{Reply, Verb};
 
 use super::{TestRuntime, Who, is_up, kill};
-use crate::runtime::Handle;
-use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, Groups, Token};
+use crate::Handle;
+use crate::hosts::groups::{GroupEvent, GroupUpdate, Groups, Token};
 
 const GROUP: &str = r#"
 id = "g"

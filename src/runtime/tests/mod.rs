@@ -5,11 +5,11 @@ mod groups;
 use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Reply, Verb};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::view::{Row, State};
 
 use super::testing::{TestRuntime, is_up, kill};
 use super::{Handle, Input, Who};
-use crate::record::events::kinds::EventKind;
-use crate::record::view::{Row, State};
 
 const SLEEPERS: &str = r#"
 id = "t"

@@ -4,21 +4,22 @@
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
+use woodward_host::record::format::span;
+
 use super::Goal;
-use crate::record::format::span;
-use crate::runtime::Handle;
-use crate::runtime::embedding::dynamic::{AddedChild, FinalRun, RunResult};
+use crate::Handle;
+use crate::embedding::dynamic::{AddedChild, FinalRun, RunResult};
 
 /// A dynamic child that ended before it had been ready for long enough.
 #[derive(Debug)]
-pub(crate) struct EndedEarly {
+pub struct EndedEarly {
     pub run: FinalRun,
     required: Duration,
 }
 
 impl Goal {
     /// Returns the verdict on the start of the child at `path`, which has ended with this run.
-    pub(crate) fn judge_end(&self, path: &str, run: FinalRun) -> Result<(), Box<EndedEarly>> {
+    pub fn judge_end(&self, path: &str, run: FinalRun) -> Result<(), Box<EndedEarly>> {
         let required = self.uptimes.required_at(path, false);
         if run.result == RunResult::Completed || run.uptime >= Some(required) {
             return Ok(());
@@ -42,7 +43,7 @@ impl Display for EndedEarly {
 impl Handle {
     /// Returns the final run of the dynamic child at `path` if it has ended. That run overrides a
     /// verdict on the records.
-    pub(crate) async fn final_run(&self, child: &AddedChild, path: &str) -> Option<FinalRun> {
+    pub async fn final_run(&self, child: &AddedChild, path: &str) -> Option<FinalRun> {
         // The row of a removed child disappears just before its result is sent.
         let has_ended = child.has_ended() || self.states().row(path).is_none();
         if has_ended { child.end().await } else { None }

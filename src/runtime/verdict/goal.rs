@@ -7,20 +7,20 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::spec::{Kind, Supervisor, Tree};
 use woodward_engine::trial::MIN_UPTIME;
+use woodward_host::record::format::parent;
+use woodward_host::record::state::ChildState;
+use woodward_model::plan::ChildPath;
 
-use crate::plan::ChildPath;
-use crate::record::format::parent;
-use crate::record::state::ChildState;
-use crate::runtime::Impact;
+use crate::Impact;
 
 /// How long a dependency must be down before a command gives up its wait for the engine's reply.
-pub(crate) const GRACE_BEFORE_REPLY: Duration = Duration::from_millis(250);
+pub const GRACE_BEFORE_REPLY: Duration = Duration::from_millis(250);
 /// The usual [`Goal::grace`]. It covers a view that falls between two steps of another request.
-pub(crate) const GRACE: Duration = Duration::from_millis(20);
+pub const GRACE: Duration = Duration::from_millis(20);
 
 /// The children that a request affects, and the terms on which they are judged.
 #[derive(Default)]
-pub(crate) struct Goal {
+pub struct Goal {
     pub affected: Affected,
     pub target: Target,
     pub uptimes: Uptimes,
@@ -39,12 +39,12 @@ pub(crate) struct Goal {
 
 impl Goal {
     /// Returns the goal of a query that waits until everything at and below `top` is up.
-    pub(crate) fn all_up(top: &str, uptimes: Uptimes, retries: Retries) -> Goal {
+    pub fn all_up(top: &str, uptimes: Uptimes, retries: Retries) -> Goal {
         Goal { affected: Affected::subtree(top), uptimes, retries, grace: GRACE, ..Goal::default() }
     }
 
     /// Returns the goal of starting `path`. `before` has the records from before the request.
-    pub(crate) fn start(path: &str, before: &[ChildState]) -> Goal {
+    pub fn start(path: &str, before: &[ChildState]) -> Goal {
         let last_generation = before.iter().map(|child| child.generation).max().or(Some(0));
         Goal {
             affected: Affected::subtree(path),
@@ -54,13 +54,13 @@ impl Goal {
         }
     }
 
-    pub(crate) fn stop(path: &str, before: &[ChildState]) -> Goal {
+    pub fn stop(path: &str, before: &[ChildState]) -> Goal {
         Goal { target: Target::Down, ..Goal::start(path, before) }
     }
 
     /// Adds the siblings that the engine starts or stops too, and exempts the children that it
     /// leaves down.
-    pub(crate) fn with(mut self, impact: &Impact) -> Goal {
+    pub fn with(mut self, impact: &Impact) -> Goal {
         let siblings = if self.target == Target::Up { &impact.starts } else { &impact.stops };
 
         self.affected.subtrees.extend(siblings.iter().cloned());
@@ -71,7 +71,7 @@ impl Goal {
 
 /// The requested state.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) enum Target {
+pub enum Target {
     /// The children are up, have completed, or wait for a manual start.
     #[default]
     Up,
@@ -81,7 +81,7 @@ pub(crate) enum Target {
 
 /// Which further attempts of a child that has failed are waited for.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) enum Retries {
+pub enum Retries {
     /// The first failed start is the result.
     #[default]
     None,
@@ -95,7 +95,7 @@ pub(crate) enum Retries {
 /// A set of children. Those outside it neither delay nor fail a request, unless a member depends on
 /// them.
 #[derive(Default)]
-pub(crate) struct Affected {
+pub struct Affected {
     /// These paths and everything below them. The empty path stands for all trees.
     pub subtrees: HashSet<String>,
     /// The parts of `subtrees` that the request leaves down.
@@ -122,13 +122,13 @@ impl Affected {
 }
 
 /// Returns whether `path` is one of `roots` or is below one of them.
-pub(crate) fn is_below_any(path: &str, roots: &HashSet<String>) -> bool {
+pub fn is_below_any(path: &str, roots: &HashSet<String>) -> bool {
     ChildPath::new(path).with_ancestors().any(|path| roots.contains(path))
 }
 
 /// What shows that a service has started.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) enum Proof {
+pub enum Proof {
     /// It is ready. After a failed start, it has also reached its `min_uptime`.
     #[default]
     Readiness,
@@ -142,7 +142,7 @@ pub(crate) enum Proof {
 
 /// How long each service must have been ready.
 #[derive(Default)]
-pub(crate) struct Uptimes {
+pub struct Uptimes {
     proof: Proof,
     /// The `min_uptime` of each service or template that has one.
     declared: HashMap<String, Duration>,
@@ -150,7 +150,7 @@ pub(crate) struct Uptimes {
 }
 
 impl Uptimes {
-    pub(crate) fn new<'a>(proof: Proof, trees: impl IntoIterator<Item = &'a Tree>) -> Uptimes {
+    pub fn new<'a>(proof: Proof, trees: impl IntoIterator<Item = &'a Tree>) -> Uptimes {
         let mut uptimes = Uptimes { proof, ..Uptimes::default() };
         for tree in trees {
             uptimes.collect(&tree.id, &tree.root);

@@ -10,22 +10,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_host::os::channels::listeners::Listeners;
+use woodward_host::os::clock;
+use woodward_host::record::Line;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::{EventData, Notice};
+use woodward_host::record::format::printable;
+use woodward_host::record::view::State;
+use woodward_model::plan::{Address, ChildPath, WorkerPlan};
+use woodward_model::util::task::spawn_blocking;
+
 use super::Goal;
-use crate::os::channels::listeners::Listeners;
-use crate::os::clock;
-use crate::plan::{Address, ChildPath, WorkerPlan};
-use crate::record::Line;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{EventData, Notice};
-use crate::record::format::printable;
-use crate::record::view::State;
-use crate::runtime::Handle;
-use crate::runtime::probes::readiness::probed_address;
-use crate::util::task::spawn_blocking;
+use crate::Handle;
+use crate::probes::readiness::probed_address;
 
 /// How long a service whose probe reaches another process is given to listen itself, or to report
 /// that it cannot.
-pub(crate) const BIND_TIME: Duration = Duration::from_secs(2);
+pub const BIND_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of services that are reported.
 const MAX_REPORTED: usize = 3;
@@ -47,7 +48,7 @@ const FORWARDERS: [&str; 12] = [
 
 /// A service whose own processes should listen at the address of its readiness probe.
 #[derive(Clone)]
-pub(crate) struct Probed {
+pub struct Probed {
     pub path: String,
     pub address: SocketAddr,
     pub pid: Option<i32>,
@@ -57,7 +58,7 @@ pub(crate) struct Probed {
 impl Probed {
     /// Returns the address that a service's readiness probe connects to, if the service should
     /// listen on it.
-    pub(crate) fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
+    pub fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
         let is_plain =
             worker.listen.is_empty() && worker.container.is_none() && worker.unit.is_none();
         if !is_plain {
@@ -83,7 +84,7 @@ fn reports_port_in_use(line: &str, port: u16) -> bool {
 }
 
 /// The socket that a service's probe reaches, and that is not the service's own.
-pub(crate) struct TakenPort {
+pub struct TakenPort {
     pub service: Probed,
     holder: String,
     /// Whether the service may be the intended target of that socket, or listens on another port
@@ -92,14 +93,10 @@ pub(crate) struct TakenPort {
 }
 
 impl TakenPort {
-    pub(crate) const HINT: &str =
-        "stop that process, or give the service and its probe another port";
+    pub const HINT: &str = "stop that process, or give the service and its probe another port";
 
     /// Returns the error of the start, if the service has printed that its address is in use.
-    pub(crate) fn failure<'l>(
-        &self,
-        output: impl DoubleEndedIterator<Item = &'l Line>,
-    ) -> Option<String> {
+    pub fn failure<'l>(&self, output: impl DoubleEndedIterator<Item = &'l Line>) -> Option<String> {
         let is_complaint = |text: &str| reports_port_in_use(text, self.service.address.port());
         let line = output
             .rev()
@@ -108,7 +105,7 @@ impl TakenPort {
     }
 
     /// Returns the warning for the client of a command.
-    pub(crate) fn notice(&self) -> FactLine {
+    pub fn notice(&self) -> FactLine {
         let text = format!(
             "{self}, so the service may not be ready; unless that is intended, {}",
             Self::HINT
@@ -132,15 +129,15 @@ impl Display for TakenPort {
 
 /// The sockets that were listening before a start.
 #[derive(Clone, Default)]
-pub(crate) struct PortCheck(Arc<Listeners>);
+pub struct PortCheck(Arc<Listeners>);
 
 impl PortCheck {
-    pub(crate) fn before_start() -> PortCheck {
+    pub fn before_start() -> PortCheck {
         PortCheck(Arc::new(Listeners::now()))
     }
 
     /// Returns those of the `selected` services whose probe reaches another process.
-    pub(crate) fn taken_ports(
+    pub fn taken_ports(
         &self,
         all: &[Probed],
         selected: impl Fn(&Probed) -> bool,
@@ -217,13 +214,13 @@ impl Handle {
     }
 
     /// Notes which ports are taken before services are started in the tree of `path`.
-    pub(crate) fn begin_port_check(&self, path: &str) -> Option<PortCheck> {
+    pub fn begin_port_check(&self, path: &str) -> Option<PortCheck> {
         (!self.probed_addresses(path).is_empty()).then(PortCheck::before_start)
     }
 
     /// Examines the ports of the services that have met `goal`. Returns those that are in doubt, or
     /// the path of a service that has failed to get its port, with the error.
-    pub(crate) async fn finish_port_check(
+    pub async fn finish_port_check(
         &self,
         check: Option<PortCheck>,
         goal: &Goal,

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::record::state::{Cause, ChildState, Moment};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::hash::FastMap;
 
 use super::Goal;
-use crate::record::state::{Cause, ChildState, Moment};
-use crate::record::view::{Kind, State};
-use crate::util::hash::FastMap;
 
 /// The services that were seen before they had reached their uptime, by path.
 #[derive(Default)]

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 use woodward_engine::trial::MIN_UPTIME;
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::Moment;
 
 use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::record::format::is_within;
-use crate::record::state::Moment;
-use crate::runtime::Handle;
+use crate::Handle;
 
 /// A judge rests for this many times as long as its last look took, so that it cannot slow a large
 /// tree down.
@@ -22,7 +22,7 @@ const QUIET_TIME: Duration = Duration::from_millis(1500);
 
 /// When a judge has to look again.
 #[derive(Clone, Copy)]
-pub(crate) struct Wake {
+pub struct Wake {
     /// The version of the view that it has seen.
     version: u64,
     earliest: Instant,
@@ -50,7 +50,7 @@ impl Wake {
 
 impl Handle {
     /// Returns the uptimes in the tree that contains `path`, or in all trees if `path` is empty.
-    pub(crate) fn uptimes(&self, proof: Proof, path: &str) -> Uptimes {
+    pub fn uptimes(&self, proof: Proof, path: &str) -> Uptimes {
         let plans = self.plans.load();
         let concerned = plans.iter().filter(|plan| path.is_empty() || is_within(path, plan.id()));
         let trees: Vec<_> = concerned.map(|plan| plan.tree()).collect();
@@ -58,7 +58,7 @@ impl Handle {
     }
 
     /// Shows a judge the current records at and below `top`, and those that they depend on.
-    pub(crate) async fn assess(&self, judge: &mut Judge, top: &str) -> (Verdict, Wake) {
+    pub async fn assess(&self, judge: &mut Judge, top: &str) -> (Verdict, Wake) {
         let now = Moment::now();
         self.wait_until_view_is_current().await;
 
@@ -76,7 +76,7 @@ impl Handle {
     }
 
     /// Waits until a pending verdict may have changed.
-    pub(crate) async fn sleep(&self, wake: Wake) {
+    pub async fn sleep(&self, wake: Wake) {
         let published = self.wait_for_new_view(wake.version);
         match wake.latest {
             Some(latest) => _ = timeout_at(latest, published).await,
@@ -86,11 +86,7 @@ impl Handle {
     }
 
     /// Waits for the final verdict on the children at and below `top`.
-    pub(crate) async fn await_verdict(
-        &self,
-        judge: &mut Judge,
-        top: &str,
-    ) -> Result<(), Box<Unmet>> {
+    pub async fn await_verdict(&self, judge: &mut Judge, top: &str) -> Result<(), Box<Unmet>> {
         loop {
             match self.assess(judge, top).await {
                 (Verdict::Met, _) => return Ok(()),
@@ -102,23 +98,18 @@ impl Handle {
 }
 
 /// Reports to the client of a slow request what it is waiting for, whenever that changes.
-pub(crate) struct Announcer {
+pub struct Announcer {
     quiet_until: Instant,
     announced: Option<String>,
 }
 
 impl Announcer {
-    pub(crate) fn new() -> Announcer {
+    pub fn new() -> Announcer {
         Announcer { quiet_until: Instant::now() + QUIET_TIME, announced: None }
     }
 
     /// Returns the event to send for a request about `path`, if there is news.
-    pub(crate) fn event(
-        &mut self,
-        path: &str,
-        awaited: &Awaited,
-        wake: &mut Wake,
-    ) -> Option<FactLine> {
+    pub fn event(&mut self, path: &str, awaited: &Awaited, wake: &mut Wake) -> Option<FactLine> {
         if Instant::now() < self.quiet_until {
             wake.no_later_than(self.quiet_until);
             return None;

@@ -1,7 +1,8 @@
 //! Tests the judge on synthetic records, with a virtual clock.
 
+use woodward_host::record::state::{Cause, Delayed, Local};
+
 use super::*;
-use crate::record::state::{Cause, Delayed, Local};
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 

@@ -2,10 +2,11 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use woodward_host::record::format::span;
+use woodward_host::record::view::State;
+
 use super::{Awaited, Shortfall, Unmet};
-use crate::record::format::span;
-use crate::record::view::State;
-use crate::runtime::verdict::waiting::{describe, in_parentheses, next_change};
+use crate::verdict::waiting::{describe, in_parentheses, next_change};
 
 impl Display for Awaited {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -24,7 +25,7 @@ impl Display for Awaited {
 
 impl Unmet {
     /// Returns the generation of `cause` whose output explains the failure.
-    pub(crate) fn generation(&self) -> u64 {
+    pub fn generation(&self) -> u64 {
         match self.shortfall {
             Shortfall::ShortRun { generation, .. } | Shortfall::Crashed { generation } => {
                 generation
@@ -34,7 +35,7 @@ impl Unmet {
     }
 
     /// Describes the present state, in a message that is about the path `subject`.
-    pub(crate) fn describe(&self, subject: &str) -> String {
+    pub fn describe(&self, subject: &str) -> String {
         let Unmet { child, cause, .. } = self;
         let path = &child.path;
 
@@ -59,7 +60,7 @@ impl Unmet {
     }
 
     /// Describes the failure in words that are still true after a rollback.
-    pub(crate) fn history(&self) -> String {
+    pub fn history(&self) -> String {
         let Unmet { child, cause, .. } = self;
         match (self.shortfall, cause.state, &cause.reason) {
             (Shortfall::NotReplaced, ..) => format!("{} was not restarted", child.path),
@@ -72,7 +73,7 @@ impl Unmet {
     }
 
     /// Returns the command that helps.
-    pub(crate) fn hint(&self) -> String {
+    pub fn hint(&self) -> String {
         let path = &self.cause.path;
         match (self.cause.state, &self.held) {
             (State::Parked, _) => {

@@ -1,15 +1,15 @@
 //! Describes a child that a request is waiting for, or that has made it fail.
 
-use crate::record::state::ChildState;
-use crate::record::view::{Kind, State};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Kind, State};
 
 /// Returns whether the state of `row` will change without an operator.
-pub(crate) fn is_in_transition(row: &ChildState) -> bool {
+pub fn is_in_transition(row: &ChildState) -> bool {
     matches!(row.state, State::Starting | State::Stopping | State::Backoff)
 }
 
 /// Describes the state of a child that is not up: `t/db is parked (exit 1, 4 times in 5s)`.
-pub(crate) fn describe(row: &ChildState) -> String {
+pub fn describe(row: &ChildState) -> String {
     let state = match row.state {
         State::Waiting => "is still waiting to start",
         State::Starting => "is still starting",
@@ -24,7 +24,7 @@ pub(crate) fn describe(row: &ChildState) -> String {
 }
 
 /// Describes the next change of a child in transition, to follow the words "waiting for".
-pub(crate) fn next_change(row: &ChildState) -> String {
+pub fn next_change(row: &ChildState) -> String {
     let (change, detail) = match row.state {
         // A job has its schedule in `waits_for`.
         State::Stopping if row.kind == Kind::Oneshot => ("to stop", None),
@@ -36,6 +36,6 @@ pub(crate) fn next_change(row: &ChildState) -> String {
     format!("{} {change}{}", row.path, in_parentheses(detail))
 }
 
-pub(in crate::runtime) fn in_parentheses(text: Option<&str>) -> String {
+pub(crate) fn in_parentheses(text: Option<&str>) -> String {
     text.map(|text| format!(" ({text})")).unwrap_or_default()
 }

@@ -9,14 +9,14 @@ use nix::sys::stat::{Mode, fchmod};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
+use woodward_host::os::ProcessEvent;
+use woodward_host::record::format;
+use woodward_model::plan::BeforeKill;
+use woodward_model::util::task::spawn;
 
 use super::state::Goal;
 use super::{StartError, WorkerEvent, WorkerState};
-use crate::os::ProcessEvent;
-use crate::plan::BeforeKill;
-use crate::record::format;
-use crate::runtime::command::to_engine_exit;
-use crate::util::task::spawn;
+use crate::command::to_engine_exit;
 
 /// How many bytes from the beginning of the output are kept. A stack dump begins with what matters
 /// most.
@@ -24,13 +24,13 @@ const MAX_OUTPUT: usize = 16 << 10;
 
 impl WorkerState {
     /// Returns whether the service has been asked to stop and has not been killed.
-    pub(in crate::runtime) fn is_asked_to_stop(&self) -> bool {
+    pub(crate) fn is_asked_to_stop(&self) -> bool {
         self.lock().goal == Goal::Stop
     }
 
     /// Starts the hook. When it is over, `record` gets its result and output, and the dispatcher is
     /// notified.
-    pub(in crate::runtime) fn start_before_kill(
+    pub(crate) fn start_before_kill(
         self: &Arc<WorkerState>,
         hook: BeforeKill,
         reason: &'static str,

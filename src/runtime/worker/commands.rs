@@ -3,17 +3,12 @@
 use std::sync::Arc;
 
 use woodward_engine::Exit;
-
-use crate::os::Program;
-use crate::plan::{Bound, Stdin, WorkerPlan};
-use crate::record::format;
+use woodward_host::os::Program;
+use woodward_host::record::format;
+use woodward_model::plan::{Bound, Stdin, WorkerPlan};
 
 /// Returns a program that runs `command` with the child's environment, user, limits and sandbox.
-pub(in crate::runtime) fn program(
-    path: &Arc<str>,
-    plan: &WorkerPlan,
-    command: Vec<String>,
-) -> Arc<Program> {
+pub(crate) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) -> Arc<Program> {
     Arc::new(Program {
         path: path.clone(),
         command,

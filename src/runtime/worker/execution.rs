@@ -10,14 +10,14 @@ use std::sync::Arc;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
+use woodward_host::os::channels::terminal::{Nonblocking, Pty};
+use woodward_host::os::{ExitStatus, ProcessEvent};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
 
 use super::{StartError, WorkerState};
-use crate::os::channels::terminal::{Nonblocking, Pty};
-use crate::os::{ExitStatus, ProcessEvent};
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::runtime::access::operator::{ClientTerminal, Operator};
-use crate::runtime::command::to_engine_exit;
+use crate::access::operator::{ClientTerminal, Operator};
+use crate::command::to_engine_exit;
 
 /// How long a command has to exit after SIGHUP before it is killed.
 const HANGUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -25,7 +25,7 @@ const HANGUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 const NOT_STARTED: u8 = 125;
 
 /// The daemon's ends of a command's standard streams.
-pub(crate) enum Streams {
+pub enum Streams {
     /// The command runs on a pseudo-terminal.
     Terminal(Pty),
     /// The command has three pipes.
@@ -33,13 +33,13 @@ pub(crate) enum Streams {
 }
 
 /// A command that has been launched.
-pub(crate) struct Execution {
+pub struct Execution {
     pub streams: Streams,
     pub process: RunningCommand,
 }
 
 /// The process of a command.
-pub(crate) struct RunningCommand {
+pub struct RunningCommand {
     worker: Arc<WorkerState>,
     number: u32,
     events: mpsc::UnboundedReceiver<ProcessEvent>,
@@ -49,7 +49,7 @@ pub(crate) struct RunningCommand {
 }
 
 /// How a command has finished.
-pub(crate) struct Finished {
+pub struct Finished {
     /// The exit code that a shell would report.
     pub code: u8,
     /// The error message, if the command could not be started.
@@ -58,7 +58,7 @@ pub(crate) struct Finished {
 
 impl Execution {
     /// Launches a command. The main process of `worker` must be running.
-    pub(in crate::runtime) fn start(
+    pub(crate) fn start(
         worker: Arc<WorkerState>,
         command: Vec<String>,
         terminal: Option<ClientTerminal>,

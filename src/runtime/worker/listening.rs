@@ -19,16 +19,16 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use woodward_engine::spec::Status;
 use woodward_engine::{Exit, Time};
+use woodward_host::os::channels::held_sockets;
+use woodward_host::os::{SpawnError, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::sockets::FIRST;
+use woodward_model::util::input::hang::{self, Task};
+use woodward_model::util::task::spawn;
 
 use super::WorkerEvent;
 use super::commands::ExtraVariables;
 use super::state::{Goal, Outcome, Step, WorkerState};
-use crate::os::channels::held_sockets;
-use crate::os::{SpawnError, clock};
-use crate::plan::sockets::FIRST;
-use crate::record::events::kinds::EventKind;
-use crate::util::input::hang::{self, Task};
-use crate::util::task::spawn;
 
 /// A normal exit within this time of the start is reported to the supervisor if a client is still
 /// waiting.

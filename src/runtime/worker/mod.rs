@@ -45,14 +45,14 @@ use std::time::Duration;
 
 use ractor::{ActorProcessingErr, ActorRef};
 use woodward_engine::{Exit, Time};
+use woodward_host::os::SpawnError;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::ProgramError;
 
 use super::probes::health::WatchdogMessage;
 use super::probes::readiness::NotReady;
-use crate::os::SpawnError;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::ProgramError;
 pub(super) use commands::program;
-pub(crate) use execution::{Execution, Streams};
+pub use execution::{Execution, Streams};
 pub(super) use probing::{
     is_docker_answering, probe_busy, probe_health, run_busy_command, run_reload_command,
 };

@@ -10,24 +10,24 @@ use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use woodward_engine::Exit;
+use woodward_host::os::{ProcessEvent, SpawnError};
+use woodward_host::record::format;
+use woodward_model::plan::probe_options::{ConfiguredProbe, ProbeOptions};
+use woodward_model::plan::{Check, Probe, container};
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::durations;
 
 use super::WorkerEvent;
 use super::commands::ExtraVariables;
 use super::state::WorkerState;
-use crate::os::{ProcessEvent, SpawnError};
-use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
-use crate::plan::{Check, Probe, container};
-use crate::record::format;
-use crate::runtime::apply::HOOK_TIMEOUT;
-use crate::runtime::command;
-use crate::runtime::embedding::task::CHECK_PREFIX;
-use crate::runtime::probes::output::ProbeOutput;
-use crate::runtime::probes::readiness::{
+use crate::apply::HOOK_TIMEOUT;
+use crate::command;
+use crate::embedding::task::CHECK_PREFIX;
+use crate::probes::output::ProbeOutput;
+use crate::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady,
     is_resource_shortage, poll_until_ready,
 };
-use crate::util::task::spawn;
-use crate::util::values::durations;
 
 /// How long the program's runtime must be blocked before a readiness closure gets more time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
@@ -114,7 +114,7 @@ async fn extend_while_blocked(worker: &WorkerState) {
 
 /// Runs one health check that may take `timeout`. If a closure does not pass while the program's
 /// runtime is blocked, the result is inconclusive.
-pub(in crate::runtime) async fn probe_health(
+pub(crate) async fn probe_health(
     worker: &Arc<WorkerState>,
     probe: ConfiguredProbe<'_>,
     timeout: Duration,
@@ -178,10 +178,7 @@ async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Re
 
 /// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is
 /// no answer.
-pub(in crate::runtime) async fn probe_busy(
-    worker: &Arc<WorkerState>,
-    probe: &Probe,
-) -> Result<bool, String> {
+pub(crate) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Result<bool, String> {
     match probe {
         Probe::File { path, .. } => readiness::file_exists(path)
             .await
@@ -198,7 +195,7 @@ pub(in crate::runtime) async fn probe_busy(
 }
 
 /// Runs `busy.drain` or `busy.resume`.
-pub(in crate::runtime) async fn run_busy_command(
+pub(crate) async fn run_busy_command(
     worker: &Arc<WorkerState>,
     command: &[String],
 ) -> Result<(), String> {
@@ -206,7 +203,7 @@ pub(in crate::runtime) async fn run_busy_command(
 }
 
 /// Returns whether the Docker Engine of the service's container answers a query.
-pub(in crate::runtime) async fn is_docker_answering(worker: &Arc<WorkerState>) -> bool {
+pub(crate) async fn is_docker_answering(worker: &Arc<WorkerState>) -> bool {
     let query = [container::Engine::Docker.name(), "version"].map(str::to_owned);
     answer_of(worker, &query).await == Ok(Ok(()))
 }
@@ -270,7 +267,7 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
 
 /// Runs a reload command. A reload that is requested during another one runs afterwards, because
 /// the configuration may have changed again.
-pub(in crate::runtime) async fn run_reload_command(
+pub(crate) async fn run_reload_command(
     worker: &Arc<WorkerState>,
     command: &[String],
     additions: ExtraVariables,

@@ -35,14 +35,15 @@ impl Address {
 
     /// Returns whether traffic to this address stays on this host.
     pub(super) fn is_loopback(&self) -> bool {
-        crate::net::http::is_loopback(&self.host)
+        woodward_host::net::http::is_loopback(&self.host)
     }
 }
 
 /// Reads the first line of a file, so it may block. `what` names the secret in an error.
 pub(super) fn read_secret(file: &Path, what: &str) -> Result<String, String> {
     let cannot = |why: String| format!("cannot read the {what} in {}: {why}", file.display());
-    let text = crate::settings::file::text(file).map_err(|error| cannot(error.to_string()))?;
+    let text =
+        woodward_host::settings::file::text(file).map_err(|error| cannot(error.to_string()))?;
     let line = text.lines().next().filter(|line| !line.is_empty());
     line.map(str::to_owned).ok_or_else(|| cannot("the first line is empty".to_owned()))
 }

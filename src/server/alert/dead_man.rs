@@ -17,7 +17,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 
 /// The URL of a dead man's switch.
-pub(crate) struct DeadMan {
+pub struct DeadMan {
     pub(super) transport: Transport,
     pub(super) health: Health,
 }
@@ -41,7 +41,7 @@ impl DeadMan {
             let error = self.transport.send(&Notification::default(), &mut Vec::new()).await.err();
             self.health.note(error.as_ref());
             if let Some(why) = &error {
-                tracing::warn!(%why, "cannot call dead_man_url");
+                tracing::warn!(target: "woodward::alert::dead_man", %why, "cannot call dead_man_url");
             }
             let interval = if error.is_some() { every.min(RETRY_AFTER) } else { every };
             sleep_until(start + interval).await;

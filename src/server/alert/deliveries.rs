@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-
-use crate::os::Leftovers;
-use crate::util::sync::Locked;
+use woodward_host::os::Leftovers;
+use woodward_model::util::sync::Locked;
 
 /// How often an exiting process checks whether the deliveries have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,6 +51,7 @@ impl Deliveries {
             }
             if Instant::now() >= deadline {
                 tracing::warn!(
+                    target: "woodward::alert::deliveries",
                     "sendmail is still delivering an alert; it may stay in the mail queue"
                 );
                 return;

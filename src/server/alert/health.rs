@@ -4,26 +4,25 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
-
-use crate::os::clock;
-use crate::util::sync::Locked;
+use woodward_host::os::clock;
+use woodward_model::util::sync::Locked;
 
 /// The state of one channel, as `GET /v1/alerts` reports it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ChannelStatus {
+pub struct ChannelStatus {
     /// The setting that configures the channel.
     pub channel: String,
     /// Since when deliveries fail, in milliseconds since 1970.
-    pub failing_since: Option<u64>,
+    pub(crate) failing_since: Option<u64>,
     /// Why the last delivery failed.
     pub error: Option<String>,
     /// The number of alerts that did not arrive while they applied.
-    pub lost: u64,
+    pub(crate) lost: u64,
 }
 
 impl ChannelStatus {
     /// Returns a warning for operators if the channel is failing.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let error = self.error.as_ref()?;
         Some(match self.channel.as_str() {
             "settings" => error.clone(),

@@ -13,7 +13,7 @@ mod address;
 mod dead_man;
 mod deliveries;
 mod health;
-pub(crate) mod monitor;
+pub mod monitor;
 mod notification;
 #[cfg(feature = "smtp")]
 mod smtp;
@@ -24,13 +24,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::{Os, clock};
+use woodward_host::settings::WebhookFormat;
+use woodward_model::util::task::{spawn, spawn_blocking};
 
-use crate::os::{Os, clock};
-use crate::settings::WebhookFormat;
-use crate::util::task::{spawn, spawn_blocking};
 pub(crate) use dead_man::DeadMan;
 use deliveries::Deliveries;
-pub(crate) use health::ChannelStatus;
+pub use health::ChannelStatus;
 use health::Health;
 use monitor::Monitor;
 use notification::Notification;
@@ -39,7 +39,7 @@ use webhook::Webhook;
 
 /// The alert settings: where messages are sent, and who sends them.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The email recipients. No email is sent if this is empty.
     pub to: Vec<String>,
     /// The sender address. With `None`, sendmail chooses it, and SMTP uses `woodward@NODE`.
@@ -83,7 +83,7 @@ struct Channel {
 
 /// The result of sending a test alert through one channel.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct TestResult {
+pub struct TestResult {
     /// The setting that configures the channel: `sendmail`, `smtp`, `webhook` or `alert_command`.
     pub channel: String,
     /// Whether the receiver accepted the alert for every recipient.
@@ -108,7 +108,7 @@ pub struct Tester {
 
 impl Tester {
     /// Makes one delivery attempt on every channel at the same time.
-    pub(crate) async fn run(&self, operator: &str) -> Vec<TestResult> {
+    pub async fn run(&self, operator: &str) -> Vec<TestResult> {
         let notification = Notification::test(&self.node, operator, clock::wall());
         let start = |(transport, _): &(Transport, Health)| {
             let transport = transport.clone();
@@ -144,7 +144,7 @@ impl Tester {
 
     /// Returns the state of each channel. The invalid settings together count as one failing
     /// channel.
-    pub(crate) fn channels(&self) -> Vec<ChannelStatus> {
+    pub fn channels(&self) -> Vec<ChannelStatus> {
         let invalid = (!self.invalid.is_empty()).then(|| ChannelStatus {
             channel: "settings".to_owned(),
             failing_since: Some(self.started),
@@ -171,7 +171,7 @@ impl Settings {
         #[cfg(not(feature = "smtp"))]
         let why = format!(
             "this build can only send mail through sendmail, so it cannot reach {}",
-            crate::util::secrets::hide(&[], url)
+            woodward_model::util::secrets::hide(&[], url)
         );
         Some(format!("cannot use smtp: {why}"))
     }
@@ -196,7 +196,7 @@ impl Settings {
 
 impl Alerter {
     /// Sets up the channels, or returns why a setting is invalid.
-    pub fn start(settings: Settings, os: Os) -> Result<Alerter, String> {
+    pub(crate) fn start(settings: Settings, os: Os) -> Result<Alerter, String> {
         Alerter::new(settings, Some(os))
     }
 
@@ -254,7 +254,7 @@ impl Alerter {
 
     /// Returns a tester for these channels and the dead man's switch, which also reports the
     /// `invalid` settings.
-    pub(crate) fn tester(
+    pub fn tester(
         &self,
         dead_man: Option<&DeadMan>,
         invalid: Vec<String>,

@@ -3,10 +3,9 @@
 use std::borrow::Cow;
 
 use serde_json::{Value, json};
-
-use crate::record::analysis::problems::Severity;
-use crate::record::format::rfc3339;
-use crate::util::terminal::inert;
+use woodward_host::record::analysis::problems::Severity;
+use woodward_host::record::format::rfc3339;
+use woodward_model::util::terminal::inert;
 
 /// The longest line of an email in bytes, according to RFC 5322.
 const MAX_LINE: usize = 998;

@@ -10,13 +10,13 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{AsyncSmtpConnection, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use woodward_host::os::clock;
+use woodward_model::util::task::spawn_blocking;
 
 use super::Settings;
 use super::address::{Address, read_secret};
 use super::notification::{Notification, one_line};
 use super::transport::{DeliveryError, Receipt};
-use crate::os::clock;
-use crate::util::task::spawn_blocking;
 
 /// A mail server, and how to log in to it.
 #[derive(Clone)]
@@ -303,7 +303,7 @@ async fn send_once(
             match transport.send_raw(&envelope(vec![address.clone()])?, text.as_bytes()).await {
                 Ok(_) => reached.push(address.to_string()),
                 Err(why) if why.is_permanent() => {
-                    tracing::warn!(%address, %why, "cannot deliver a message");
+                    tracing::warn!(target: "woodward::alert::smtp", %address, %why, "cannot deliver a message");
                     rejected.push(format!("{address}: {why}"));
                 }
                 Err(why) => later = Some(format!("{address}: {why}")),

@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_host::os::{ChildrenBefore, ExitStatus, Os};
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::command;
 
 use super::Settings;
 use super::deliveries::Deliveries;
@@ -17,9 +20,6 @@ use super::notification::{Notification, one_line};
 #[cfg(feature = "smtp")]
 use super::smtp;
 use super::webhook::Webhook;
-use crate::os::{ChildrenBefore, ExitStatus, Os};
-use crate::runtime::command;
-use crate::util::task::spawn_blocking;
 
 /// A delivery attempt fails if it takes longer than this.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);

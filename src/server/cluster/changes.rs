@@ -7,14 +7,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::{Group, Name, Timing, View};
+use woodward_host::os::failover::lease::Lease;
+use woodward_model::plan::failover::{self, Failover, Site};
+use woodward_model::plan::{Plan, together};
+use woodward_runtime::hosts::groups::changes::{Notes, Review};
 
 use super::failovers;
 use super::network::Network;
 use crate::cluster::lookup::node_of;
-use crate::os::failover::lease::Lease;
-use crate::plan::failover::{self, Failover, Site};
-use crate::plan::{Plan, together};
-use crate::runtime::hosts::groups::changes::{Notes, Review};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

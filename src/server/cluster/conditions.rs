@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::{Condition as Requires, Key, Name, Transaction, Value, Write};
+use woodward_host::record::analysis::condition::{Condition, RowCondition};
 
 use super::Handle;
 use super::starts::Start;
-use crate::record::analysis::condition::{Condition, RowCondition};
 
 /// Health results change without an event, so the conditions are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const START: &str = "start";
 
 /// Runs until the cluster task has exited.
-pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle) {
+pub(super) async fn publish(cluster: Handle, dispatcher: woodward_runtime::Handle) {
     let mut interval = POLL_INTERVAL;
     while !cluster.requests.is_closed() {
         // Either a verdict or the timeout calls for another look.

@@ -6,11 +6,10 @@ use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 use woodward_engine::cluster::View;
 use woodward_engine::cluster::register::{Order, Why};
-
-use crate::os::Os;
-use crate::runtime::apply::HOOK_TIMEOUT;
-use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
-use crate::runtime::{Handle, Who, command};
+use woodward_host::os::Os;
+use woodward_runtime::apply::HOOK_TIMEOUT;
+use woodward_runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
+use woodward_runtime::{Handle, Who, command};
 
 /// Marks a request with `--now`. It is part of the reason, which every release stores and shows
 /// unchanged.

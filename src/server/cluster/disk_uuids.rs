@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use woodward_engine::cluster::{Check, Epoch, Name};
-
-use crate::os::{ExitStatus, Os, Program};
-use crate::plan::programs::DEFAULT_PATH;
-use crate::runtime::command;
-use crate::util::block_devices;
-use crate::util::fstab::{self, MountPoint};
+use woodward_host::os::{ExitStatus, Os, Program};
+use woodward_model::plan::programs::DEFAULT_PATH;
+use woodward_model::util::block_devices;
+use woodward_model::util::fstab::{self, MountPoint};
+use woodward_runtime::command;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

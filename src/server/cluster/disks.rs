@@ -16,16 +16,16 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 use woodward_engine::cluster::{DiskReport, Name, OwnMount, Published, View};
+use woodward_host::os::own_process::run_state::watch_mount_table;
+use woodward_host::os::{Os, clock};
+use woodward_model::plan::mounts::exclusive_disks;
+use woodward_model::util::block_devices::{self, Medium};
+use woodward_model::util::fstab::MountPoint;
+use woodward_model::util::mounts::{self, Mount};
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::Handle;
 
 use super::disk_uuids::{Readings, Target, Uuids};
-use crate::os::own_process::run_state::watch_mount_table;
-use crate::os::{Os, clock};
-use crate::plan::mounts::exclusive_disks;
-use crate::runtime::Handle;
-use crate::util::block_devices::{self, Medium};
-use crate::util::fstab::MountPoint;
-use crate::util::mounts::{self, Mount};
-use crate::util::task::spawn_blocking;
 
 /// No event announces an edit of fstab, or the end of a lazy unmount.
 const INTERVAL: Duration = Duration::from_secs(5);

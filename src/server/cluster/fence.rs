@@ -17,12 +17,11 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::os::{ExitStatus, Os};
-use crate::plan::failover::Agent;
-use crate::runtime::command::{self, Completed};
-use crate::safe_path;
-use crate::util::secrets;
+use woodward_host::os::{ExitStatus, Os};
+use woodward_model::plan::failover::Agent;
+use woodward_model::safe_path;
+use woodward_model::util::secrets;
+use woodward_runtime::command::{self, Completed};
 
 /// The exit code of `action=status` for a node that is off.
 const OFF: ExitStatus = ExitStatus::Code(2);

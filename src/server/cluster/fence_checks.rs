@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use woodward_engine::Time;
 use woodward_engine::cluster::{HeartbeatStatus, Name, View};
+use woodward_host::os::{Os, clock};
+use woodward_host::record::Record;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::failover::Agent;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
 
 use super::{failovers, fence, fence_agents};
-use crate::os::{Os, clock};
-use crate::plan::failover::Agent;
-use crate::record::Record;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::Handle;
-use crate::util::sort::StableSort;
-use crate::util::task::spawn;
 
 /// A new node or agent is checked within this time.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ pub struct FenceCheck {
 }
 
 /// Returns whether all agents of at least one level work. `checks` are about one node.
-pub(crate) fn can_fence(checks: &[FenceCheck]) -> bool {
+pub fn can_fence(checks: &[FenceCheck]) -> bool {
     let good = |level: usize| {
         checks.iter().filter(|check| check.level == level).all(|check| check.fault.is_none())
     };

@@ -25,7 +25,7 @@ const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reads the cluster state and sends requests to the cluster task. Cheap to clone.
 #[derive(Clone)]
-pub struct Handle {
+pub(crate) struct Handle {
     pub(super) node: Name,
     pub(super) started: Duration,
     pub(super) requests: UnboundedSender<RequestMessage>,
@@ -76,7 +76,7 @@ impl Handle {
     /// Waits for a daemon that has only just started to join, so that a report does not blame etcd
     /// for a request that is still in flight.
     pub(crate) async fn await_first_join(&self) {
-        while crate::os::clock::precise() < self.started + JOIN_TIME
+        while woodward_host::os::clock::precise() < self.started + JOIN_TIME
             && matches!(self.view().absence, Some(Absence::NoStore | Absence::Joins))
         {
             tokio::time::sleep(JOIN_POLL_INTERVAL).await;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::clock;
+use woodward_model::plan::schedule::ledger::may_claim;
+use woodward_runtime::jobs::claims::{Claims, LastClaim, Pending};
 
 use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
-use crate::os::clock;
-use crate::plan::schedule::ledger::may_claim;
-use crate::runtime::jobs::claims::{Claims, LastClaim, Pending};
 
 /// How often one claim is attempted while other writes keep changing the key.
 const MAX_ATTEMPTS: usize = 3;

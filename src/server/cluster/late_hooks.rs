@@ -5,19 +5,19 @@
 //! if the group uses the gate, cannot reach other hosts.
 
 use woodward_engine::cluster::Name;
+use woodward_host::os::failover::net::Presence;
+use woodward_host::os::{ExitStatus, TreeGroup, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::container::is_internal_hook;
+use woodward_model::plan::mounts::proxy::{cleanup_label, unmount_target};
+use woodward_model::plan::mounts::{cleanup_directory, disk_released_by, unmounted_by};
+use woodward_model::util::sort::StableSort;
+use woodward_runtime::command;
+use woodward_runtime::hosts::groups::failed_hooks;
+use woodward_runtime::hosts::groups::pending_hooks::PendingHooks;
 
 use super::runner::RunnerContext;
-use crate::os::failover::net::Presence;
-use crate::os::{ExitStatus, TreeGroup, clock};
-use crate::plan::ChildPath;
-use crate::plan::container::is_internal_hook;
-use crate::plan::mounts::proxy::{cleanup_label, unmount_target};
-use crate::plan::mounts::{cleanup_directory, disk_released_by, unmounted_by};
-use crate::record::events::kinds::EventKind;
-use crate::runtime::command;
-use crate::runtime::hosts::groups::failed_hooks;
-use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
-use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
 pub(super) async fn run(context: &RunnerContext, group: &Name) {
@@ -56,7 +56,7 @@ pub(super) async fn run(context: &RunnerContext, group: &Name) {
                     command::run_program(&context.os, program, additions, Vec::new(), timeout)
                         .await;
                 if let Err(error) = gate.dismiss() {
-                    tracing::info!(%group, %error, "cannot remove a hook's rules from the nftables gate");
+                    tracing::info!(target: "woodward::cluster::late_hooks", %group, %error, "cannot remove a hook's rules from the nftables gate");
                 }
                 let ended = ended?;
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
@@ -86,7 +86,7 @@ pub(super) async fn run(context: &RunnerContext, group: &Name) {
                     &hooks.path,
                     hooks.generation,
                     EventKind::HookFailed,
-                    crate::util::secrets::hide(&plan.secrets, &text),
+                    woodward_model::util::secrets::hide(&plan.secrets, &text),
                 );
                 record.flush_events();
             } else {

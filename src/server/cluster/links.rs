@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use woodward_engine::cluster::Name;
-
-use crate::os::failover::net::address;
-use crate::plan::failover::Failover;
+use woodward_host::os::failover::net::address;
+use woodward_model::plan::failover::Failover;
 
 /// The interfaces without a link at the last check, as pairs of group and interface.
 #[derive(Default)]

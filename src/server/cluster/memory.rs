@@ -17,6 +17,10 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Cluster, Epoch, Key, MountHistory, Name, Register, Value, View};
+use woodward_host::os::clock;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::changes::release::Deployment;
+use woodward_runtime::durable::{Data, Durable};
 
 use super::messages;
 use super::runner::RunnerContext;
@@ -25,10 +29,6 @@ use super::store::etcd::Etcd;
 use super::survival::is_active_here;
 use super::survival::self_check::TrackRecord;
 use crate::cluster::lookup::node_of;
-use crate::os::clock;
-use crate::runtime::changes::release::Deployment;
-use crate::runtime::durable::{Data, Durable};
-use crate::util::sort::CollectMap;
 
 /// How often the revision of this node's heartbeat is stored while nothing else changes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Fact, Name};
-
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{EventData, Marks, OrNull};
-use crate::record::format::span;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{EventData, Marks, OrNull};
+use woodward_host::record::format::span;
 
 /// Returns a clause that explains why a group is where it is.
-pub fn why(why: &Why) -> String {
+pub(crate) fn why(why: &Why) -> String {
     why_it_left(why, "its node")
 }
 
@@ -46,7 +45,7 @@ pub(crate) fn why_it_left(why: &Why, node: &str) -> String {
 }
 
 /// Returns the machine-readable name of a reason.
-pub fn reason(why: &Why) -> &'static str {
+pub(crate) fn reason(why: &Why) -> &'static str {
     match why {
         Why::First => "first",
         Why::Dead { .. } => "dead",
@@ -66,7 +65,7 @@ pub fn reason(why: &Why) -> &'static str {
 }
 
 /// Formats who made a request and why, like `ana: "mirror is being moved"`.
-pub fn person(order: &Order) -> String {
+pub(crate) fn person(order: &Order) -> String {
     match &order.text {
         Some(text) => format!("{}: \"{text}\"", order.by),
         None => order.by.clone(),
@@ -74,7 +73,7 @@ pub fn person(order: &Order) -> String {
 }
 
 /// Returns the text of an event.
-pub fn text(fact: &Fact) -> String {
+pub(crate) fn text(fact: &Fact) -> String {
     match fact {
         Fact::Joined { term } => format!("joined the cluster with lease number {}", term.0),
         Fact::TermOver { term, groups, why } => {
@@ -135,7 +134,7 @@ pub fn text(fact: &Fact) -> String {
 
 /// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a
 /// lease is also logged once for each group that it killed.
-pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
+pub(crate) fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let text = text(event);
     let line = |path: &str, event: EventData<'_>, text: &str| {
         let marks = Marks { node: Some(node), ..Marks::default() };

@@ -36,37 +36,50 @@
 //! * [`survival`]: whether each group would survive the loss of its host.
 //! * [`problems`]: what is wrong in the cluster, which [`reporter`] passes on to the list of
 //!   problems.
+//!
+//! # The path of a heartbeat
+//!
+//! 1. The engine's cluster function (`engine/cluster/machine.rs`) reports that a heartbeat is due.
+//!    The cluster task (`server/cluster/task`) notes the time and writes one key to etcd
+//!    (`server/cluster/store/etcd/beats.rs`).
+//! 2. When etcd confirms the write, the lease is extended, counted from the time of *sending*. The
+//!    keeper gets the new deadline (`host/os/failover/lease/mod.rs`, `keeper/lease/mod.rs`) and
+//!    renews the Linux timers that remove the virtual addresses and close the nftables gate.
+//! 3. In failsafe mode, the promises of all standbys extend the lease in the same way while etcd
+//!    does not respond.
+//! 4. If the deadline passes without a confirmation, the keeper kills every process that is bound
+//!    to the lease. The other nodes wait longer than the lease lasts before they take over.
 
-pub(crate) mod audit;
+pub mod audit;
 mod changes;
 mod conditions;
 mod deaths;
 pub(crate) mod deferral;
 mod disk_uuids;
 mod disks;
-pub(crate) mod failsafe;
-pub mod fence;
+pub mod failsafe;
+pub(crate) mod fence;
 pub mod fence_checks;
 #[cfg(feature = "program")]
-pub(crate) mod guard;
+pub mod guard;
 mod handle;
 pub(crate) mod job_claims;
 mod late_hooks;
 mod links;
 pub(crate) mod lookup;
 mod memory;
-pub mod messages;
+pub(crate) mod messages;
 mod network;
 mod problems;
-pub mod reporter;
+pub(crate) mod reporter;
 mod runner;
 mod saved;
 mod shutdown;
-pub(crate) mod starts;
+pub mod starts;
 mod state_watch;
 mod stops;
 pub mod store;
-pub(crate) mod survival;
+pub mod survival;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -81,19 +94,19 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinHandle;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
+use woodward_host::os::failover::lease::Lease;
+use woodward_host::os::failover::net::NetError;
+use woodward_host::os::{Os, TreeGroup};
+use woodward_host::record::Record;
+use woodward_model::plan::Plan;
+use woodward_model::plan::failover::{Agent, Failover, Site};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::spawn;
+use woodward_runtime::hosts::groups::{GroupUpdate, Groups, Token, token};
 
 use crate::cluster::store::Store;
 use crate::cluster::store::etcd::Etcd;
-use crate::os::failover::lease::Lease;
-use crate::os::failover::net::NetError;
-use crate::os::{Os, TreeGroup};
-use crate::plan::Plan;
-use crate::plan::failover::{Agent, Failover, Site};
-use crate::record::Record;
-use crate::runtime::hosts::groups::{GroupUpdate, Groups, Token, token};
-use crate::util::sort::StableSort;
-use crate::util::task::spawn;
-pub use handle::Handle;
+pub(crate) use handle::Handle;
 use network::Network;
 use reporter::ProblemReporter;
 use saved::SavedFile;
@@ -103,7 +116,7 @@ const LEFTOVERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why this node cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum JoinError {
+pub(crate) enum JoinError {
     /// Without cgroups, the processes that must be killed when the lease expires cannot be
     /// identified.
     #[error(
@@ -144,7 +157,7 @@ impl JoinError {
 }
 
 /// The cluster state that is set up before the dispatcher starts.
-pub struct Prepared {
+pub(crate) struct Prepared {
     node: Name,
     os: Os,
     lease: Lease,
@@ -170,7 +183,7 @@ pub struct Prepared {
 /// processes of the other groups are killed before this returns.
 ///
 /// `run` is the directory of the run state. At least one of `plans` must be a failover group.
-pub async fn prepare(
+pub(crate) async fn prepare(
     os: &Os,
     run: &Path,
     node: &Name,
@@ -301,7 +314,7 @@ impl Prepared {
     /// cleanly ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
         self,
-        dispatcher: crate::runtime::Handle,
+        dispatcher: woodward_runtime::Handle,
         record: Record,
         store: Arc<dyn Store>,
         reporter: ProblemReporter,
@@ -327,7 +340,7 @@ impl Prepared {
 
         let handle = Handle {
             node,
-            started: crate::os::clock::precise(),
+            started: woodward_host::os::clock::precise(),
             requests,
             refreshes,
             view,
@@ -359,7 +372,7 @@ fn fence_agents<'f>(failovers: impl Iterator<Item = &'f Failover>) -> Vec<Agent>
 }
 
 /// Builds the engine's configuration for this node. All its groups have the same timing profile,
-/// which [`crate::plan::together`] checks.
+/// which [`woodward_model::plan::together`] checks.
 fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Name) -> Config {
     let timing = failovers(plans).next().map_or(Timing::NORMAL, |failover| failover.timing);
     let groups = failovers(plans).map(|failover| failover.group.clone()).collect();

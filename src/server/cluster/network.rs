@@ -1,5 +1,5 @@
 //! The virtual addresses and the gate of the groups that run here, in the order described in
-//! [`crate::os::net`].
+//! [`woodward_host::os::net`].
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Term};
-
-use crate::os::failover::lease::{Lease, Renewal};
-use crate::os::failover::net::address::{self, AddressSnapshot};
-use crate::os::failover::net::{Net, NetError, Presence};
-use crate::os::{TreeGroup, clock};
-use crate::plan::failover::{Address, Failover};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use woodward_host::os::failover::lease::{Lease, Renewal};
+use woodward_host::os::failover::net::address::{self, AddressSnapshot};
+use woodward_host::os::failover::net::{Net, NetError, Presence};
+use woodward_host::os::{TreeGroup, clock};
+use woodward_model::plan::failover::{Address, Failover};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If
 /// the virtual address came first, the host's would become a secondary address, which the kernel
@@ -84,7 +83,7 @@ impl Network {
         if fresh && (gate || !addresses.is_empty()) {
             let net = network.net()?;
             for error in net.clear(&addresses) {
-                tracing::info!(%error, "cannot clear the network state of an earlier run");
+                tracing::info!(target: "woodward::cluster::network", %error, "cannot clear the network state of an earlier run");
             }
             if gate {
                 net.raise()?;
@@ -178,7 +177,7 @@ impl Network {
                 );
             }
             Err(error) => {
-                tracing::warn!(group = %name, %error, "cannot take over a group's network state")
+                tracing::warn!(target: "woodward::cluster::network", group = %name, %error, "cannot take over a group's network state")
             }
         }
     }
@@ -351,7 +350,7 @@ impl Network {
         }
         spawn(group.presence.clone().announce());
         for (group, text) in &self.restore_all(&mut groups) {
-            tracing::warn!(%group, "{text}");
+            tracing::warn!(target: "woodward::cluster::network", %group, "{text}");
         }
         Ok(())
     }
@@ -364,7 +363,7 @@ impl Network {
         if let Some(term) = group.term
             && let Err(error) = self.0.lease.bind(name, term, &renewals)
         {
-            tracing::warn!(group = %name, %error, "cannot tell the keeper to stop renewing the group's virtual IP addresses");
+            tracing::warn!(target: "woodward::cluster::network", group = %name, %error, "cannot tell the keeper to stop renewing the group's virtual IP addresses");
         }
         group.bound = Some(renewals);
         group.remove_addresses(name);
@@ -375,7 +374,7 @@ impl Network {
         let Some(mut group) = self.lock().remove(name) else { return };
         group.remove_addresses(name);
         if let Err(error) = group.presence.dismiss() {
-            tracing::info!(group = %name, %error, "cannot remove a group's rules from the nftables gate");
+            tracing::info!(target: "woodward::cluster::network", group = %name, %error, "cannot remove a group's rules from the nftables gate");
         }
     }
 
@@ -459,7 +458,7 @@ impl Group {
     fn remove_addresses(&mut self, name: &Name) {
         self.addresses_up = false;
         if let Err(error) = self.presence.vanish() {
-            tracing::warn!(group = %name, %error, "cannot remove a virtual IP address");
+            tracing::warn!(target: "woodward::cluster::network", group = %name, %error, "cannot remove a virtual IP address");
         }
     }
 }

@@ -5,20 +5,20 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Fact, Name, View};
+use woodward_host::os::Os;
+use woodward_model::util::sync::Locked;
+use woodward_runtime::recovery::applied::Source;
 
 use super::problems::{ClusterProblems, ReleaseChange};
 use super::survival::EtcdState;
 use crate::alert::Alerter;
-pub use crate::alert::Settings;
+pub(crate) use crate::alert::Settings;
 use crate::alert::monitor::Monitor;
 use crate::alert::monitor::finding::{Finding, Survey};
-use crate::os::Os;
-use crate::runtime::recovery::applied::Source;
-use crate::util::sync::Locked;
 
 /// Reports the problems of the cluster. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ProblemReporter(Arc<Shared>);
+pub(crate) struct ProblemReporter(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {

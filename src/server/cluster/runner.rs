@@ -29,17 +29,17 @@ use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::ReqId;
 use woodward_engine::cluster::{Down, Epoch, Event, Name, Request, Term};
 use woodward_engine::effect::TreeEnd;
+use woodward_host::os::failover::lease::Lease;
+use woodward_host::os::{Os, TreeGroup};
+use woodward_model::plan::failover::Failover;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
+use woodward_runtime::durable::Data;
+use woodward_runtime::hosts::groups::{GroupEvent, GroupUpdate, Token};
 
 use super::network::Network;
 use super::token;
-use crate::os::failover::lease::Lease;
-use crate::os::{Os, TreeGroup};
-use crate::plan::failover::Failover;
-use crate::runtime::Handle;
-use crate::runtime::durable::Data;
-use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, Token};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -455,7 +455,7 @@ impl GroupRunner {
         // Running services have the old token in their environment, so only the file can be
         // updated.
         if let Err(error) = token::write(&token.file, epoch.0) {
-            tracing::warn!(group = %self.group, %error, "cannot write the fencing token");
+            tracing::warn!(target: "woodward::cluster::runner", group = %self.group, %error, "cannot write the fencing token");
         }
         self.context.dispatcher.give_token(&self.group, token);
     }
@@ -473,7 +473,7 @@ impl GroupRunner {
         }
         self.context.network.remove_group(&self.group);
         if let Err(error) = self.context.lease.unbind(&self.group) {
-            tracing::warn!(group = %self.group, %error, "cannot detach a stopped group from this node's lease");
+            tracing::warn!(target: "woodward::cluster::runner", group = %self.group, %error, "cannot detach a stopped group from this node's lease");
         }
     }
 

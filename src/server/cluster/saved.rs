@@ -14,12 +14,12 @@ use woodward_engine::Time;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Epoch, Name, Saved, Term, Timing, Value, failsafe};
+use woodward_host::os::clock;
+use woodward_host::os::failover::lease;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::durable::{Data, Durable};
 
 use crate::cluster::store::codec::{self, Prefix};
-use crate::os::clock;
-use crate::os::failover::lease;
-use crate::runtime::durable::{Data, Durable};
-use crate::util::sort::CollectMap;
 
 /// The file, and what was last written to it.
 pub(super) struct SavedFile {
@@ -209,8 +209,9 @@ fn process_identity(pid: i32) -> (i32, u64) {
 
 #[cfg(test)]
 mod tests {
+    use woodward_runtime::durable::testing::Fixture;
+
     use super::*;
-    use crate::runtime::durable::testing::Fixture;
 
     #[tokio::test]
     async fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {

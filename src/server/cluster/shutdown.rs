@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::{Name, Term};
+use woodward_model::plan::{Plan, outline};
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::durable::{Data, Durable};
 
 use super::runner::RunnerContext;
-use crate::plan::{Plan, outline};
-use crate::runtime::durable::{Data, Durable};
-use crate::util::sort::CollectMap;
 
 /// The longest stop that a lease covers. If the host dies during its shutdown, the takeover waits
 /// that long.

@@ -8,17 +8,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use woodward_engine::cluster::Name;
-
-use crate::util::sync::Locked;
+use woodward_model::util::sync::Locked;
 
 /// A node that has published no verdict this long after a start runs an earlier release, or has
 /// started the group by itself. Only the group's condition is known then, which takes two seconds
 /// to appear.
-pub(crate) const VERDICT_DELAY: Duration = Duration::from_secs(5);
+pub const VERDICT_DELAY: Duration = Duration::from_secs(5);
 
 /// The verdict on the services that a group has started under one epoch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Start {
+pub struct Start {
     pub epoch: u64,
     pub is_pending: bool,
     /// Which service has failed, and how.

@@ -10,9 +10,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Cluster, Event, Name};
+use woodward_host::os::clock;
 
 use crate::cluster::store::{Later, Snapshot, Store, StoreError, Watched};
-use crate::os::clock;
 
 /// How long a partial watch is used before the state is read and the watch opened again. A stream
 /// that is normally silent cannot be told from one that has stalled, and new nodes appear only in

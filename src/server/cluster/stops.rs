@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use woodward_engine::cluster::{Epoch, Name};
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::durable::{Data, Durable};
 
 use super::runner::RunnerContext;
-use crate::runtime::durable::{Data, Durable};
-use crate::util::sort::CollectMap;
 
 type Stops = BTreeMap<Name, Epoch>;
 
@@ -87,8 +87,9 @@ impl StopsFile {
 
 #[cfg(test)]
 mod tests {
+    use woodward_runtime::durable::testing::Fixture;
+
     use super::*;
-    use crate::runtime::durable::testing::Fixture;
 
     #[tokio::test]
     async fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {

@@ -9,12 +9,12 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Epoch, Fact};
+use woodward_host::os::{Os, library};
+use woodward_model::plan::failover::Agent;
 
 use super::fence::power_off;
 use super::reporter::{ProblemReporter, Settings};
 use crate::alert::monitor::{Monitor, Options};
-use crate::os::{Os, library};
-use crate::plan::failover::Agent;
 
 struct Harness {
     os: Os,
@@ -49,7 +49,7 @@ impl Harness {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755))
             .expect("it can be made executable");
         // A file cannot be executed while any process has it open for writing.
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         file.display().to_string()
     }
 

@@ -5,14 +5,15 @@
 
 use std::collections::{HashMap, HashSet};
 
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::{ChildState, Wanted};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::CollectMap;
+
 use super::api::{Command, Offer, requests};
 use super::server::{Call, resolve_one_or_all};
-use crate::plan::ChildPath;
-use crate::record::format::{is_within, parent};
-use crate::record::state::{ChildState, Wanted};
-use crate::record::view::{Kind, State};
-use crate::util::report::Failure;
-use crate::util::sort::CollectMap;
 
 /// The properties of a service that its row does not show.
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ pub(super) async fn list(
 /// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty.
 /// For a daemon without this endpoint, the same rules are applied to its status.
 #[cfg(any(feature = "web", feature = "top"))]
-pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Failure> {
+pub async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Failure> {
     use super::client::{call, is_unsupported};
 
     match call(socket, requests::Actions::of(top)).await {

@@ -1,15 +1,16 @@
 //! `POST /v1/apply` and `POST /v1/set`. They check a request and submit it; [`super::revisions`]
 //! has the response.
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn;
+use woodward_runtime::apply::{Operation, Refused, Wanted};
+use woodward_runtime::changes::Terms;
+use woodward_runtime::plans::set::Set;
+
 use super::api::requests;
 use super::backend::Backend;
 use super::revisions::{change_terms, resolve_tree, respond};
 use super::server::{Call, Response, resolve_one};
-use crate::runtime::apply::{Operation, Refused, Wanted};
-use crate::runtime::changes::Terms;
-use crate::runtime::plans::set::Set;
-use crate::util::report::Failure;
-use crate::util::task::spawn;
 
 fn usage(why: &str) -> Failure {
     Failure::usage(format!("cannot apply: {why}"))

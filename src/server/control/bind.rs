@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, Gid, access};
+use woodward_host::os::own_process::run_state;
+use woodward_model::plan::supervisord;
+use woodward_model::safe_path;
+use woodward_model::util::diagnostic::source::directory;
 
 use super::places;
 use super::server::ServerConfig;
-use crate::os::own_process::run_state;
-use crate::plan::supervisord;
-use crate::safe_path;
-use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +79,7 @@ pub(crate) fn bind_for_supervisorctl(
 
 /// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the
 /// daemon of a competing `woodward run` may be binding it at this moment.
-pub(crate) fn check_available(socket: &Path) -> Result<(), BindError> {
+pub fn check_available(socket: &Path) -> Result<(), BindError> {
     is_stale(socket)?;
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     SocketAddr::from_pathname(socket).map_err(io)?;
@@ -99,7 +99,7 @@ fn is_stale(socket: &Path) -> Result<bool, BindError> {
             Ok(stream) => {
                 let pid = getsockopt(&stream, PeerCredentials).map_or(0, |peer| peer.pid());
                 // A thread that hangs on a file server keeps the socket of a killed daemon open.
-                if crate::os::is_dying(pid) {
+                if woodward_host::os::is_dying(pid) {
                     return Ok(true);
                 }
                 Err(BindError::Running { socket: socket.to_owned(), pid })
@@ -200,7 +200,7 @@ impl Listener {
         {
             places::link_socket(run, Some(&socket));
         }
-        tracing::info!(socket = %socket.display(), "the control socket was removed and has been created again");
+        tracing::info!(target: "woodward::control::bind", socket = %socket.display(), "the control socket was removed and has been created again");
         Some(())
     }
 }
@@ -273,7 +273,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         drop(bind(&path, None).unwrap());
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         assert!(path.exists());
         let _listener = bind(&path, None).unwrap();
         UnixStream::connect(&path).unwrap();
@@ -301,7 +301,7 @@ mod tests {
         let listener = bind(&path, None).unwrap();
         assert!(matches!(check_available(&path), Err(BindError::Running { .. })));
         drop(listener);
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         let stale = file_id(&path);
         check_available(&path).unwrap();
         assert_eq!(file_id(&path), stale);

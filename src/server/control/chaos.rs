@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use woodward_host::os::Members;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::faults::{Done, Fault, FaultError, Kind};
+
 use super::api::requests;
 use super::server::{Call, resolve_one};
-use crate::os::Members;
-use crate::runtime::faults::{Done, Fault, FaultError, Kind};
-use crate::util::report::{Code, Failure};
 
 pub(super) async fn processes(
     Call { server, .. }: Call,

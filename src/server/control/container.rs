@@ -11,8 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-
-use crate::os::procfs;
+use woodward_host::os::procfs;
 
 /// Returns whether a daemon in another container is listening on this socket.
 pub(super) fn is_foreign_socket(socket: &Path) -> bool {

@@ -17,21 +17,21 @@ use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::history_tail;
+use woodward_host::record::format::is_within;
+use woodward_host::record::output::stores::{Store, StoredFile};
+use woodward_host::record::{Line, Record};
+use woodward_model::util::input::hang;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::{spawn, spawn_blocking};
 
 use super::api::{Dropped, requests};
 use super::backend::Backend;
 use super::rpc::logs::{Cursor, NOT_A_FILE, POLL_INTERVAL};
-pub(crate) use super::server::json_lines_response;
+pub use super::server::json_lines_response;
 use super::server::{Call, Response, raw_json, resolve_recorded};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::history_tail;
-use crate::record::format::is_within;
-use crate::record::output::stores::{Store, StoredFile};
-use crate::record::{Line, Record};
-use crate::util::input::hang;
-use crate::util::report::{Code, Failure};
-use crate::util::task::{spawn, spawn_blocking};
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
@@ -245,7 +245,7 @@ fn full_paths(daemon: &Backend, asked: &[String]) -> Result<Vec<String>, Failure
 
 /// Returns whether `line` is new to a follower that was last shown the line `last` of the same
 /// child.
-pub(crate) fn comes_after(line: &Line, last: &Line) -> bool {
+pub fn comes_after(line: &Line, last: &Line) -> bool {
     // A line that was incomplete when it was shown is sent again once it is complete.
     let has_ended = line.seq == last.seq && line.text.len() > last.text.len();
     // Line numbers restart when an apply redirects the output, but generations always increase.

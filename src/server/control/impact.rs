@@ -5,18 +5,18 @@ use std::collections::HashSet;
 
 use woodward_engine::forecast::{Change, Forecast};
 use woodward_engine::{Engine, PathId, Time, Verb};
+use woodward_host::record::format::parent;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{self, Kind};
+use woodward_host::record::work::WorkAtRisk;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::Failure;
+use woodward_runtime::Handle;
+use woodward_runtime::probes::busy::{Operation, WaitPreview};
 
 use super::api::{CrashImpact, Impact, RestartImpact, StopImpact, requests};
 use super::server::{Call, resolve_one};
 use super::siblings;
-use crate::plan::ChildPath;
-use crate::record::format::parent;
-use crate::record::state::ChildState;
-use crate::record::view::{self, Kind};
-use crate::record::work::WorkAtRisk;
-use crate::runtime::Handle;
-use crate::runtime::probes::busy::{Operation, WaitPreview};
-use crate::util::report::Failure;
 
 const STOP: Verb = Verb::Stop { with_dependents: false };
 const RESTART: Verb = Verb::Restart { only: false };

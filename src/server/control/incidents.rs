@@ -1,11 +1,14 @@
 //! `GET /v1/incidents`: lists the incidents of a time range. They are computed from the history, on
 //! a separate thread.
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::incidents::{
+    self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, Query,
+};
+use woodward_model::util::report::{Code, Failure};
+
 use super::api::requests;
 use super::server::{Call, resolve_recorded};
-use crate::os::clock;
-use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, Query};
-use crate::util::report::{Code, Failure};
 
 pub(super) async fn list(
     Call { server, .. }: Call,

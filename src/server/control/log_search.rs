@@ -3,17 +3,18 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use woodward_host::record::Line;
+use woodward_host::record::format::is_within;
+use woodward_host::record::log_search::filter::Filter;
+use woodward_host::record::log_search::search::{FoundLine, Search};
+use woodward_host::record::log_search::warnings::Warnings;
+use woodward_host::record::output::stores::Store;
+use woodward_model::util::sort::StableSort;
+
 use super::stored_output::{self, History};
-use crate::record::Line;
-use crate::record::format::is_within;
-use crate::record::log_search::filter::Filter;
-use crate::record::log_search::search::{FoundLine, Search};
-use crate::record::log_search::warnings::Warnings;
-use crate::record::output::stores::Store;
-use crate::util::sort::StableSort;
 
 /// What the daemons have reported about the output of some paths.
-pub(crate) struct Sources<'p> {
+pub struct Sources<'p> {
     /// The full paths, which may name services that an apply has removed. No paths means
     /// everything.
     pub paths: &'p [String],
@@ -26,7 +27,7 @@ pub(crate) struct Sources<'p> {
 }
 
 /// The end of a search's result.
-pub(crate) struct LastLines {
+pub struct LastLines {
     /// The lines, oldest first.
     pub lines: VecDeque<FoundLine>,
     /// The number of earlier matches. Without a filter, it only tells whether there are any.
@@ -37,13 +38,13 @@ pub(crate) struct LastLines {
 }
 
 /// Returns whether `path` is at or below one of `selected`. An empty selection contains everything.
-pub(crate) fn contains(selected: &[String], path: &str) -> bool {
+pub fn contains(selected: &[String], path: &str) -> bool {
     selected.is_empty() || selected.iter().any(|top| is_within(path, top))
 }
 
 impl Sources<'_> {
     /// Begins the search. `read_histories` is called only if it is needed.
-    pub(crate) fn search<'f>(
+    pub fn search<'f>(
         mut self,
         filter: &'f Filter,
         read_histories: impl FnOnce() -> Vec<History>,
@@ -103,7 +104,7 @@ impl Sources<'_> {
 }
 
 /// Runs a search with this `filter`, and keeps its last `count` lines.
-pub(crate) fn last_lines(mut search: Search<'_>, filter: &Filter, count: usize) -> LastLines {
+pub fn last_lines(mut search: Search<'_>, filter: &Filter, count: usize) -> LastLines {
     if !filter.is_set() {
         search.skip_to_last(count.saturating_add(1));
     }

@@ -15,7 +15,7 @@
 //! compares it with that table.
 
 #[cfg(feature = "full")]
-pub(crate) mod actions;
+pub mod actions;
 pub mod api;
 #[cfg(feature = "full")]
 mod apply;
@@ -30,30 +30,30 @@ mod commands;
 mod container;
 mod follow;
 #[cfg(feature = "full")]
-pub(crate) mod hosts;
+pub mod hosts;
 #[cfg(feature = "full")]
 mod impact;
 #[cfg(feature = "full")]
 mod incidents;
-pub(crate) mod log_search;
-pub(crate) mod offline;
+pub mod log_search;
+pub mod offline;
 pub mod places;
 #[cfg(feature = "full")]
 mod problems;
-pub(crate) mod processes;
+pub mod processes;
 mod programs;
-pub(crate) mod request_size;
+pub mod request_size;
 pub mod resolve;
 mod revisions;
-pub(crate) mod rpc;
+pub mod rpc;
 mod server;
 mod show;
 #[cfg(feature = "full")]
 mod shutdown;
 mod siblings;
-pub(crate) mod stored_output;
-pub(crate) mod stream;
-pub(crate) mod target;
+pub mod stored_output;
+pub mod stream;
+pub mod target;
 #[cfg(feature = "full")]
 mod test_alert;
 mod transport;
@@ -62,17 +62,17 @@ mod upgrade;
 mod uptime;
 #[cfg(feature = "full")]
 mod usage;
-pub(crate) mod wait;
+pub mod wait;
 mod waits;
 
 pub use bind::{BindError, bind};
-pub(crate) use follow::comes_after;
+pub use follow::comes_after;
 #[cfg(feature = "full")]
-pub(crate) use follow::json_lines_response;
+pub use follow::json_lines_response;
 pub use server::ServerConfig;
 #[cfg(feature = "full")]
-pub(crate) use server::problem_response;
+pub use server::problem_response;
 pub use server::serve;
 #[cfg(feature = "full")]
 pub use server::table::routes;
-pub use upgrade::Upgrade;
+pub(crate) use upgrade::Upgrade;

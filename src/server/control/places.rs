@@ -34,13 +34,13 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, access, geteuid};
+use woodward_host::settings::{self, Settings};
+use woodward_model::safe_path;
+use woodward_model::util::atomic_file;
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_runtime::changes::store;
 
 use super::container;
-use crate::runtime::changes::store;
-use crate::safe_path;
-use crate::settings::{self, Settings};
-use crate::util::atomic_file;
-use crate::util::sort::{CollectMap, StableSort};
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another
 /// container. It cannot occur in an ID.
@@ -54,7 +54,7 @@ const SHARED: [&str; 3] = ["/tmp", "/dev/shm", "/dev"];
 const SOCKET_LINK: &str = "socket";
 
 /// The directory for the sockets and run state of root's daemons.
-pub const SYSTEM: &str = "/run/woodward";
+pub(crate) const SYSTEM: &str = "/run/woodward";
 
 /// There is no usable directory for the socket or the run state.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +107,7 @@ pub struct Host {
 impl Host {
     /// Returns, for root, the other users who have a socket in one of their default directories.
     #[cfg(feature = "full")]
-    pub(crate) fn other_users(&self) -> std::collections::BTreeSet<u32> {
+    pub fn other_users(&self) -> std::collections::BTreeSet<u32> {
         if self.uid != 0 || self.named {
             return std::collections::BTreeSet::new();
         }
@@ -238,7 +238,7 @@ impl Host {
     }
 
     /// Returns whether the default directories depend on how the user has logged in.
-    pub(crate) fn has_sessions(&self) -> bool {
+    pub fn has_sessions(&self) -> bool {
         self.uid != 0 && !self.named
     }
 
@@ -279,7 +279,7 @@ impl Host {
     }
 
     /// Returns the sockets of this user's daemons in this container.
-    pub(crate) fn own_sockets(&self) -> Vec<PathBuf> {
+    pub fn own_sockets(&self) -> Vec<PathBuf> {
         let mut all = self.sockets_in(&self.own_dirs());
         all.retain(|socket| !container::is_foreign_socket(socket));
         all
@@ -384,7 +384,7 @@ impl Host {
 
     /// Returns this user's run states that have running services, by the name that [`Host::places`]
     /// takes.
-    pub(crate) fn runs_with_services(&self, state: Option<&Path>) -> BTreeMap<String, PathBuf> {
+    pub fn runs_with_services(&self, state: Option<&Path>) -> BTreeMap<String, PathBuf> {
         let mut bases = state.map_or_else(|| self.own_dirs(), |dir| vec![dir.to_owned()]);
         bases.retain(|dir| !self.is_shared_location(dir) || self.owns(dir));
 
@@ -480,7 +480,7 @@ impl Host {
 fn has_saved_decisions(state: &Path) -> bool {
     entries(state)
         .iter()
-        .any(|file| file.to_string_lossy().ends_with(crate::runtime::saved::SUFFIX))
+        .any(|file| file.to_string_lossy().ends_with(woodward_runtime::saved::SUFFIX))
 }
 
 /// Returns whether the error means that the disk is out of space or inodes, or that a quota is
@@ -550,7 +550,7 @@ pub(crate) fn current_socket(socket: &Path, run: &Path) -> PathBuf {
 }
 
 /// Makes the link in a run state point to `socket`, or removes it.
-pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
+pub fn link_socket(run: &Path, socket: Option<&Path>) {
     let link = run.join(SOCKET_LINK);
     // Errors are ignored, because clients do not need the link to find a socket in the usual
     // directories.
@@ -561,7 +561,7 @@ pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
 }
 
 /// Returns the sockets in `dir`, sorted by name.
-pub fn sockets(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn sockets(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = entries(dir)
         .into_iter()
         .filter(|path| path.extension().is_some_and(|end| end == "sock"))
@@ -573,7 +573,7 @@ pub fn sockets(dir: &Path) -> Vec<PathBuf> {
 /// Fails if root has reached another user's process through a directory of a container's init. The
 /// init's user can replace a socket there with a link at any time, so only the connection shows
 /// where it has led.
-pub(crate) fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S> {
+pub fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S> {
     let is_init = |uid: &u32| geteuid().is_root() && container::init_user() == Some(*uid);
     let Some(init) = socket.ancestors().find_map(user_of_fallback_dir).filter(is_init) else {
         return Ok(stream);

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use woodward_host::record::Who;
+use woodward_host::record::analysis::problems::{OpenProblem, ProblemList, Silence};
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::{Code, Failure};
 
 use super::api::requests;
 use super::server::{Call, Response, ServerState, json, resolve_one};
 use crate::alert::monitor::Monitor;
-use crate::record::Who;
-use crate::record::analysis::problems::{OpenProblem, ProblemList, Silence};
-use crate::record::format::is_within;
-use crate::util::report::{Code, Failure};
 
 const SHORTEST_SILENCE: Duration = Duration::from_secs(1);
 const LONGEST_SILENCE: Duration = Duration::from_secs(30 * 86_400);

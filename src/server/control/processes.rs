@@ -3,39 +3,39 @@
 
 use std::collections::HashMap;
 
-use crate::import::supervisord::direct::{Group, Process};
-use crate::os::clock;
-use crate::plan::supervisord::with_program_names;
-use crate::record::events::typed::ProgramError;
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::State;
-use crate::util::sort::StableSort;
-use crate::util::values::quantities;
+use woodward_host::os::clock;
+use woodward_host::record::events::typed::ProgramError;
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::State;
+use woodward_model::import::supervisord::direct::{Group, Process};
+use woodward_model::plan::supervisord::with_program_names;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::quantities;
 
 /// The release of supervisor whose interface woodward has.
-pub(crate) const VERSION: &str = "4.3.0";
+pub const VERSION: &str = "4.3.0";
 
 /// A process and its present state.
-pub(crate) struct Info<'c> {
+pub struct Info<'c> {
     pub group: &'c str,
     pub process: &'c Process,
     /// A service that is never restarted has no row after it has exited.
-    pub row: Option<ChildState>,
+    pub(crate) row: Option<ChildState>,
     /// supervisord's name for the state.
     pub state: &'static str,
 }
 
 impl Info<'_> {
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         full_name(self.group, &self.process.name)
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         is_running(self.state)
     }
 
     /// Returns whether the process keeps its group from being removed.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_running() || self.state == "STOPPING"
     }
 
@@ -45,20 +45,20 @@ impl Info<'_> {
 }
 
 /// Returns whether a process in this state can be stopped, and cannot be started.
-pub(crate) fn is_running(state: &str) -> bool {
+pub fn is_running(state: &str) -> bool {
     matches!(state, "RUNNING" | "STARTING" | "BACKOFF")
 }
 
-pub(crate) fn can_be_signalled(state: &str) -> bool {
+pub fn can_be_signalled(state: &str) -> bool {
     matches!(state, "RUNNING" | "STARTING" | "STOPPING")
 }
 
 /// Parses the name or the number of a signal. Signal 0 only tests whether a process is running.
-pub(crate) fn signal_number(name: &str) -> Option<i32> {
+pub fn signal_number(name: &str) -> Option<i32> {
     if name == "0" { Some(0) } else { quantities::signal(&name.to_uppercase()).ok() }
 }
 
-pub(crate) fn full_name(group: &str, process: &str) -> String {
+pub fn full_name(group: &str, process: &str) -> String {
     if group == process { process.to_owned() } else { format!("{group}:{process}") }
 }
 
@@ -99,13 +99,13 @@ fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
 }
 
 /// Why a command has failed for one process.
-pub(crate) enum CommandError {
+pub enum CommandError {
     Program(ProgramError),
     /// The daemon's message.
     Other(String),
 }
 
-pub(crate) fn description(info: &Info<'_>) -> String {
+pub fn description(info: &Info<'_>) -> String {
     let Some(row) = &info.row else { return String::new() };
 
     match info.state {
@@ -137,10 +137,7 @@ pub(crate) fn has(groups: &[Group], name: &str) -> bool {
 
 /// Returns the groups that the file has removed, changed and added, in this order, each with the
 /// word that `reread` prints.
-pub(crate) fn differences<'g>(
-    running: &'g [Group],
-    in_file: &'g [Group],
-) -> Vec<(&'g str, &'static str)> {
+pub fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec<(&'g str, &'static str)> {
     let removed = running.iter().filter(|group| !has(in_file, &group.name));
     let different = in_file.iter().filter(|group| !running.contains(group));
     let (changed, added): (Vec<&Group>, Vec<&Group>) =
@@ -153,7 +150,7 @@ pub(crate) fn differences<'g>(
 }
 
 /// Returns the processes of these groups, sorted by group and name.
-pub(crate) fn list(groups: &[Group], rows: Vec<ChildState>) -> Vec<Info<'_>> {
+pub fn list(groups: &[Group], rows: Vec<ChildState>) -> Vec<Info<'_>> {
     let mut rows: HashMap<String, ChildState> =
         rows.into_iter().map(|row| (row.path.clone(), row)).collect();
     let mut all = Vec::new();

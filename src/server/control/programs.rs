@@ -1,13 +1,14 @@
 //! `/v1/programs`: the groups of a `supervisord.conf` that runs without an import, for
 //! `supervisorctl`.
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn;
+use woodward_runtime::apply::Refused;
+use woodward_runtime::supervisord::programs::GroupChange;
+
 use super::api::requests::ProgramsAction;
 use super::api::{Listing, requests};
 use super::server::{Call, run_blocking};
-use crate::runtime::apply::Refused;
-use crate::runtime::supervisord::programs::GroupChange;
-use crate::util::report::Failure;
-use crate::util::task::spawn;
 
 pub(super) async fn list(
     Call { server, peer, .. }: Call,

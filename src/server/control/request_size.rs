@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body;
+use woodward_model::util::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
+use woodward_model::util::report::Failure;
 
 use super::server::{Response, json};
-use crate::util::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
-use crate::util::report::Failure;
 
 /// Reads a request with its whole body. The error is the response that refuses it.
-pub(crate) async fn read_within_limits<B>(request: Request<B>) -> Result<Request<Bytes>, Response>
+pub async fn read_within_limits<B>(request: Request<B>) -> Result<Request<Bytes>, Response>
 where
     B: Body<Error: Error + Send + Sync + 'static>,
 {

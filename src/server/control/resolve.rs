@@ -1,7 +1,7 @@
 //! Resolves a PATH argument. It is either a full path, or a unique suffix of one in whole
 //! components.
 
-use crate::plan::ChildPath;
+use woodward_model::plan::ChildPath;
 
 /// Returns all paths that `asked` matches. An exact match wins over paths that merely end with it.
 pub fn candidates<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {

@@ -10,23 +10,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
+use woodward_host::record::Line;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{EventData, Notice};
+use woodward_host::record::format::is_within;
+use woodward_host::record::work::{CutWork, WorkAtRisk};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::apply::{Forecast, Operation, Waits, What};
+use woodward_runtime::changes::machine::Stage;
+use woodward_runtime::changes::{Following, Outcome, Terms, Update, notice};
 
 use super::api::{ChangedCode, RevisionEntry, Step, requests};
 use super::backend::Backend;
 use super::follow;
 use super::server::{Call, Response};
-use crate::plan::ChildPath;
-use crate::record::Line;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{EventData, Notice};
-use crate::record::format::is_within;
-use crate::record::work::{CutWork, WorkAtRisk};
-use crate::runtime::apply::{Forecast, Operation, Waits, What};
-use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::{Following, Outcome, Terms, Update, notice};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 /// How many lines of output a failed one-shot is reported with.
 const LAST_LINES: usize = 10;
@@ -290,7 +290,7 @@ impl Relay {
         let stops = stops.map(|it| it.path.as_str()).collect();
         let mut work = WorkAtRisk::find(&self.daemon.states_around(&tree), &stops, !terms.now);
         if !terms.now {
-            let apply = crate::runtime::probes::busy::Operation::Apply {
+            let apply = woodward_runtime::probes::busy::Operation::Apply {
                 stops: at_once,
                 change: None,
                 trees: Vec::new(),

@@ -7,21 +7,21 @@ use std::sync::Arc;
 use http::StatusCode;
 use woodward_engine::Verb;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
+use woodward_host::record::analysis::condition::{Conditions, Status};
+use woodward_host::record::events::fact::{self, FactLine};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::{is_within, span};
+use woodward_host::record::state::Moment;
+use woodward_host::record::{EXCERPT_WINDOW, masked_excerpt};
+use woodward_model::plan::probe_options::ProbeOptions;
+use woodward_model::plan::resources::LIMITS;
+use woodward_model::plan::{Check, Health, Plan, WorkerPlan};
+use woodward_model::util::report::Failure;
+use woodward_model::util::secrets::{hide, hide_arguments};
+use woodward_model::util::values::shell_quote;
 
 use super::api::{Run, Shown, requests};
 use super::server::{Call, Response, json, resolve_one, run_blocking};
-use crate::plan::probe_options::ProbeOptions;
-use crate::plan::resources::LIMITS;
-use crate::plan::{Check, Health, Plan, WorkerPlan};
-use crate::record::analysis::condition::{Conditions, Status};
-use crate::record::events::fact::{self, FactLine};
-use crate::record::events::kinds::EventKind;
-use crate::record::format::{is_within, span};
-use crate::record::state::Moment;
-use crate::record::{EXCERPT_WINDOW, masked_excerpt};
-use crate::util::report::Failure;
-use crate::util::secrets::{hide, hide_arguments};
-use crate::util::values::shell_quote;
 
 /// The number of runs shown.
 const MAX_RUNS: usize = 5;
@@ -400,8 +400,9 @@ fn last_runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::plan::Probe;
+
     use super::*;
-    use crate::plan::Probe;
 
     #[test]
     fn no_secret_is_shown_in_a_command_or_a_probe() {

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc::Sender;
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Who;
+use woodward_runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 
 use super::api::{Step, requests};
 use super::follow;
 use super::server::{Call, Response, ServerState};
-use crate::record::events::fact::FactLine;
-use crate::runtime::Who;
-use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 pub(super) async fn shut_down(
     call: Call,

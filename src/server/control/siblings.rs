@@ -3,9 +3,8 @@
 
 use woodward_engine::Verb;
 use woodward_engine::spec::{Child, Children, Kind, Restart, Supervisor, after, dependents};
-
-use crate::plan::Plan;
-use crate::runtime::Impact;
+use woodward_model::plan::Plan;
+use woodward_runtime::Impact;
 
 /// Returns the impact of a request as far as the plan shows it. That is all that is known about a
 /// daemon of another program. It is empty for a root, an instance, or a path that is not in the

@@ -6,21 +6,22 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use woodward_host::record::destinations::console::LOG;
+use woodward_host::record::destinations::detached_log::service_log;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::history;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::is_within;
+use woodward_host::record::output::stores::{Store, StoredFile};
+use woodward_host::record::{JOURNAL, Line};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::{CollectMap, StableSort};
+
 use super::offline::LastKnown;
 use super::places::Host;
-use crate::plan::ChildPath;
-use crate::record::destinations::console::LOG;
-use crate::record::destinations::detached_log::service_log;
-use crate::record::events::fact::FactLine;
-use crate::record::events::history;
-use crate::record::events::typed::EventData;
-use crate::record::format::is_within;
-use crate::record::output::stores::{Store, StoredFile};
-use crate::record::{JOURNAL, Line};
-use crate::util::sort::{CollectMap, StableSort};
 
 /// The events that a daemon has recorded.
-pub(crate) struct History {
+pub struct History {
     /// The directory of the history, which also has the log files of `run -d`.
     pub directory: Option<PathBuf>,
     pub events: Vec<FactLine>,
@@ -28,7 +29,7 @@ pub(crate) struct History {
 
 impl History {
     /// Reads the history in `directory`. It has no events if the caller may not read it.
-    pub(crate) fn read(directory: PathBuf) -> History {
+    pub fn read(directory: PathBuf) -> History {
         let events = history::read(&directory).unwrap_or_default();
         History { directory: Some(directory), events }
     }
@@ -42,7 +43,7 @@ impl History {
 
 /// Returns where the output at and below `paths` is stored, and the lines in the history, oldest
 /// first. No paths means everything.
-pub(crate) fn find(
+pub fn find(
     host: &Host,
     state: Option<&Path>,
     known: &[LastKnown],

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
+use woodward_host::settings::{self, Settings};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sync::Locked;
+
 use crate::control::client::{self, Client};
 use crate::control::places::Host;
-use crate::settings::{self, Settings};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sync::Locked;
 
 /// The directory of the sockets that `-H` forwards from other hosts.
 static REDIRECTION: OnceLock<Host> = OnceLock::new();
@@ -65,7 +66,7 @@ impl Target {
     /// Returns whether the default histories may be those of another daemon than the selected one.
     /// A session keeps `WOODWARD_SOCKET` after its daemon has exited, so that rules them out
     /// only while a woodward runs.
-    pub(crate) fn is_elsewhere(&self) -> bool {
+    pub fn is_elsewhere(&self) -> bool {
         let is_any_running = || {
             last_host()
                 .kept(None)
@@ -108,7 +109,7 @@ pub fn host() -> Host {
 
 /// Like [`host`], but does not read the settings again. A command that has looked for daemons uses
 /// this to look for histories in the same places.
-pub(crate) fn last_host() -> Host {
+pub fn last_host() -> Host {
     let last = LAST_HOST.locked().clone();
     redirection().or(last).unwrap_or_else(host)
 }

@@ -1,10 +1,11 @@
 //! `POST /v1/test-alert`: sends a test alert through every channel of this daemon.
 //! `GET /v1/alerts`: the state of those channels.
 
+use woodward_model::util::report::Failure;
+
 use super::api::requests;
 use super::server::Call;
 use crate::alert::{ChannelStatus, TestResult};
-use crate::util::report::Failure;
 
 pub(super) async fn send(
     Call { server, peer, .. }: Call,

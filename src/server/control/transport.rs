@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use http::{Method, Response, Uri};
 use http_body_util::BodyExt;
-pub use hyper::body::Incoming;
+pub(crate) use hyper::body::Incoming;
 use tokio::net::UnixStream;
+use woodward_host::net::client::DaemonConnection;
 
 use crate::control::api::KEEP_WAITING;
-use crate::net::client::DaemonConnection;
 
 /// Why an exchange failed.
 #[derive(Debug, PartialEq)]
-pub enum TransportError {
+pub(crate) enum TransportError {
     /// The connection was closed before the response was complete.
     Disconnected,
     /// The response is not valid HTTP.
@@ -19,7 +19,7 @@ pub enum TransportError {
 }
 
 /// A connection to a daemon. A response can still be read after the connection is dropped.
-pub struct Connection(DaemonConnection);
+pub(crate) struct Connection(DaemonConnection);
 
 impl Connection {
     /// Starts HTTP on `stream`.
@@ -47,7 +47,7 @@ impl Connection {
 }
 
 /// Returns the next piece of a response body, or `None` at its end.
-pub async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, TransportError> {
+pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, TransportError> {
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame.map_err(classify_error)?.into_data() {
             return Ok(Some(data));

@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use tokio::sync::{mpsc::UnboundedSender, oneshot};
+#[cfg(feature = "full")]
+use woodward_model::util::report::Code;
+use woodward_model::util::report::Failure;
 
 #[cfg(feature = "full")]
 use super::{api::requests, server::Call};
-#[cfg(feature = "full")]
-use crate::util::report::Code;
-use crate::util::report::Failure;
 
 /// A request to upgrade, with the channel for its reply.
 #[derive(Debug)]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     /// The new binary.
     pub file: PathBuf,
     /// Receives `Ok` if the trial run succeeded and the daemon is about to exit, and otherwise the
@@ -21,7 +21,7 @@ pub struct Upgrade {
 }
 
 /// The channel that delivers upgrade requests to the daemon.
-pub type Upgrades = UnboundedSender<Upgrade>;
+pub(crate) type Upgrades = UnboundedSender<Upgrade>;
 
 #[cfg(feature = "full")]
 pub(super) async fn upgrade(

@@ -3,17 +3,18 @@
 
 use std::sync::Arc;
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::availability::strips::Strip;
+use woodward_host::record::analysis::availability::timeline::{self, Timelines};
+use woodward_host::record::analysis::availability::{self, Asked, Availability, Stretch, cache};
+use woodward_host::record::events::steady::steady;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::status::last_rows;
+
 use super::api::requests;
 use super::backend::Backend;
 use super::server::{Call, resolve_one, resolve_one_or_all};
-use crate::os::clock;
-use crate::record::analysis::availability::strips::Strip;
-use crate::record::analysis::availability::timeline::{self, Timelines};
-use crate::record::analysis::availability::{self, Asked, Availability, Stretch, cache};
-use crate::record::events::steady::steady;
-use crate::runtime::status::last_rows;
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn_blocking;
 
 pub(super) async fn availability(
     Call { server, .. }: Call,

@@ -1,11 +1,12 @@
 //! `GET /v1/usage?path=`: the resource usage and counters of each child, for monitoring and
 //! alerting.
 
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn_blocking;
+
 use super::api::{ChildUsage, requests};
 use super::server::{Call, resolve_one_or_all};
-use crate::record::format::is_within;
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn_blocking;
 
 /// Handles the request on a separate thread, because a thousand cgroups mean reading thousands of
 /// files.

@@ -2,31 +2,32 @@
 
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{ChildState, Moment};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::verdict::{
+    Announcer, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict, is_up,
+};
+
 use super::api::{Step, Up, requests};
 use super::follow;
 use super::server::{Call, Response, resolve_one_or_all};
-use crate::os::clock;
-use crate::record::format::is_within;
-use crate::record::state::{ChildState, Moment};
-use crate::runtime::verdict::{
-    Announcer, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict, is_up,
-};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 /// How long a child may be down before waiting is pointless. An operator may be starting it right
 /// now.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Returns the judge for a client that waits until everything at and below `top` is up.
-pub(crate) fn judge(top: &str, uptimes: Uptimes, retries_within: Duration) -> Judge {
+pub fn judge(top: &str, uptimes: Uptimes, retries_within: Duration) -> Judge {
     let horizon = u64::try_from(retries_within.as_millis()).unwrap_or(u64::MAX);
     let retries = Retries::Until(clock::wall().saturating_add(horizon));
     Judge::new(Goal { grace: GRACE, ..Goal::all_up(top, uptimes, retries) }, Phase::CarriedOut)
 }
 
 /// Returns the error for that client.
-pub(crate) fn problem(unmet: &Unmet) -> Failure {
+pub fn problem(unmet: &Unmet) -> Failure {
     Failure::new(Code::Failed, format!("not everything is up: {}", unmet.describe("")))
         .hint(unmet.hint())
 }

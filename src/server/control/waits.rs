@@ -1,12 +1,13 @@
 //! The endpoints that list, end and follow the waits for busy services.
 
+use woodward_host::record::waits::{OpenWait, WaitKind};
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::probes::busy::Decision;
+
 use super::api::requests;
 use super::commands::follow_wait;
 use super::revisions::respond;
 use super::server::{Call, Response};
-use crate::record::waits::{OpenWait, WaitKind};
-use crate::runtime::probes::busy::Decision;
-use crate::util::report::{Code, Failure};
 
 pub(super) async fn list(
     Call { server, .. }: Call,

@@ -4,21 +4,21 @@
 use std::path::Path;
 
 use tokio::task::JoinHandle;
+use woodward_host::os::Os;
+use woodward_host::record::Record;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::settings::{Loaded, Settings};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
 
 use super::member::{Member, alert_settings};
 use crate::alert::monitor::{Monitor, Options, Unstarted};
 use crate::alert::{Alerter, DeadMan, Tester};
-use crate::os::Os;
-use crate::record::Record;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::Handle;
-use crate::settings::{Loaded, Settings};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::spawn;
 
 /// Turns off each alert channel whose settings are invalid, and returns the reasons. The other
 /// channels keep working.
-pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
+pub fn disable_invalid(settings: &mut Settings) -> Vec<String> {
     let alerts = alert_settings(settings, "");
     let mut reasons = Vec::new();
     if let Some(why) = alerts.mail_error() {
@@ -42,7 +42,7 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
 
 /// Returns a warning if email alerts need a sendmail that this host lacks. They stay enabled,
 /// because it may be installed before the first alert.
-pub(crate) fn missing_sendmail(settings: &Settings) -> Option<String> {
+pub fn missing_sendmail(settings: &Settings) -> Option<String> {
     let alerts = alert_settings(settings, "");
     let program = &settings.sendmail;
     if alerts.to.is_empty() || alerts.smtp.is_some() || !program.is_absolute() || program.exists() {
@@ -57,7 +57,7 @@ pub(crate) fn missing_sendmail(settings: &Settings) -> Option<String> {
 
 /// Sets up the valid channels for a process that is not a daemon, and reports the others on
 /// standard error.
-pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {
+pub fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {
     for why in disable_invalid(settings) {
         print_stderr(why);
     }
@@ -68,7 +68,7 @@ pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter
 
 /// Returns a tester for a host without a daemon. It leaves out the dead man's switch, which only a
 /// daemon may call.
-pub(crate) fn tester_without_daemon(mut loaded: Loaded) -> Result<Tester, String> {
+pub fn tester_without_daemon(mut loaded: Loaded) -> Result<Tester, String> {
     let mut invalid: Vec<String> = loaded.ignored().cloned().collect();
     let settings = &mut loaded.settings;
     invalid.extend(disable_invalid(settings));

@@ -3,9 +3,8 @@
 use nix::sys::resource::{Resource, getrlimit};
 use woodward_keeper::reserve::{FOR_DAEMON, RESERVE};
 use woodward_keeper::wire::SLOTS;
-
-use crate::plan::{Output, Plan, Probe, WorkerPlan};
-use crate::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::plan::{Output, Plan, Probe, WorkerPlan};
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
 
 /// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it
 /// reserves a fraction of the limit.
@@ -16,7 +15,7 @@ const OVERHEAD: (u64, u64) = (128, 32);
 
 /// Returns a warning with a hint if these trees are too large. It first raises the descriptor
 /// limit, as a run would.
-pub(crate) fn warning(plans: &[Plan]) -> Option<Diagnostic> {
+pub fn warning(plans: &[Plan]) -> Option<Diagnostic> {
     // If the limit cannot be raised, the current one is checked.
     let _ = woodward_keeper::raise_descriptors();
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
@@ -67,9 +66,10 @@ fn descriptors(worker: &WorkerPlan) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::tree::syntax::files::Files;
+    use woodward_model::tree::{self, Options};
+
     use super::*;
-    use crate::tree::syntax::files::Files;
-    use crate::tree::{self, Options};
 
     fn warn(keys: &str, services: usize, allowed: u64) -> Option<String> {
         let file = std::path::Path::new("/t.toml");

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use woodward_runtime::saved::{Pending, SharedStore};
+
 use crate::cluster::store::etcd::Etcd;
-use crate::runtime::saved::{Pending, SharedStore};
 
 pub(super) struct DecisionStore {
     pub(super) etcd: Arc<Etcd>,

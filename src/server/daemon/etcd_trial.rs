@@ -6,6 +6,9 @@
 use std::time::Duration;
 
 use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction, Value, Write};
+use woodward_host::settings::Settings;
+use woodward_model::plan::{Plan, external};
+use woodward_model::util::report::{Code, Failure};
 
 use super::{Args, member, startup};
 use crate::cluster::store::etcd::Etcd;
@@ -13,9 +16,6 @@ use crate::cluster::store::{Snapshot, Store};
 use crate::control::api::requests;
 use crate::control::client::call;
 use crate::control::places::current_socket;
-use crate::plan::{Plan, external};
-use crate::settings::Settings;
-use crate::util::report::{Code, Failure};
 
 /// The timeouts of the requests are derived from this, so that they fit into the time of a trial
 /// run.

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use crate::os::{self, procfs};
-use crate::plan::ChildPath;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
+use woodward_host::os::{self, procfs};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That
 /// woodward's services would be mistaken for leftover processes.
-pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failure> {
+pub fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failure> {
     let Some(pid) = os::original_of(state) else { return Ok(()) };
     let at = state.display();
     let message =
@@ -21,7 +21,7 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
 
 /// Returns the trees other than those in `named` whose services a killed woodward has left in this
 /// run state.
-pub(crate) fn other_trees_left(state: &Path, named: &[String]) -> Vec<String> {
+pub fn other_trees_left(state: &Path, named: &[String]) -> Vec<String> {
     if woodward_keeper::served(state).is_some() {
         return Vec::new();
     }
@@ -40,7 +40,7 @@ pub(crate) fn other_trees_left(state: &Path, named: &[String]) -> Vec<String> {
 
 /// Announces that `run` will stop the services of trees other than those in `named`, because they
 /// share a run state.
-pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
+pub fn announce_other_trees(state: &Path, named: &[String]) {
     let others = other_trees_left(state, named);
     if !others.is_empty() {
         let (named, others) = (named.join(", "), others.join(", "));
@@ -52,7 +52,7 @@ pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
 
 /// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same
 /// program, and otherwise `daemon` itself.
-pub(crate) fn keeper_of(daemon: i32) -> i32 {
+pub fn keeper_of(daemon: i32) -> i32 {
     let program = |pid: i32| procfs::of(pid).program();
     match os::Stat::of(daemon).parent() {
         Some(parent) if program(parent).is_some_and(|exe| Some(exe) == program(daemon)) => parent,
@@ -61,7 +61,7 @@ pub(crate) fn keeper_of(daemon: i32) -> i32 {
 }
 
 /// Returns whether a process is in the cgroup of a systemd unit, or below it.
-pub(crate) fn is_in_unit(pid: i32, unit: &str) -> bool {
+pub fn is_in_unit(pid: i32, unit: &str) -> bool {
     let cgroups = procfs::of(pid).cgroups();
     // systemd puts an underscore before a name that could clash with a file of the cgroup.
     cgroups
@@ -71,7 +71,7 @@ pub(crate) fn is_in_unit(pid: i32, unit: &str) -> bool {
 }
 
 /// Returns the systemd service that contains a process. The manager of a user does not count.
-pub(crate) fn unit_of_process(pid: i32) -> Option<String> {
+pub fn unit_of_process(pid: i32) -> Option<String> {
     let cgroups = procfs::of(pid).cgroups();
     let mut names = cgroups.as_str().split(['/', '\n']);
 
@@ -79,7 +79,7 @@ pub(crate) fn unit_of_process(pid: i32) -> Option<String> {
 }
 
 /// Returns the unit of which this process is a command, if systemd has started it directly.
-pub(crate) fn own_unit() -> Option<String> {
+pub fn own_unit() -> Option<String> {
     std::env::var_os("INVOCATION_ID")?;
     if !procfs::of(nix::unistd::getppid().as_raw()).has_name("systemd") {
         return None;
@@ -89,7 +89,7 @@ pub(crate) fn own_unit() -> Option<String> {
 
 /// Makes a container start from scratch after it was killed with all its processes. In a shared PID
 /// namespace, its run state looks like that of a keeper that has crashed.
-pub(crate) fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
+pub fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
     let has_other_root = procfs::of(1).has_other_root();
     // The root of another user's process cannot be inspected. `pause` is the first process of a
     // pod.

@@ -4,13 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::atomic_file;
+
 use super::trees::absolute;
-use crate::util::atomic_file;
 
 const FILE: &str = "left-out.json";
 
 /// Stores the files in the run state `run`.
-pub(crate) fn save(run: &Path, files: &[PathBuf]) {
+pub fn save(run: &Path, files: &[PathBuf]) {
     let files: Vec<PathBuf> = files.iter().map(|file| absolute(file)).collect();
 
     // Without the file, the daemon takes its trees for a list that was given on the command line.

@@ -13,16 +13,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Pid, getsid};
+use woodward_host::os::{self, clock, procfs};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::history_tail;
+use woodward_host::record::events::kinds::EventKind;
 use woodward_keeper::Noted;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
 
 use super::existing::keeper_of;
 use crate::control::places::Places;
-use crate::os::{self, clock, procfs};
-use crate::record::events::fact::FactLine;
-use crate::record::events::history_tail;
-use crate::record::events::kinds::EventKind;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
 
 /// The unit of a process's start time in `/proc`, in milliseconds.
 const TICK: u64 = 10;
@@ -34,7 +34,7 @@ const DYING: std::time::Duration = std::time::Duration::from_millis(300);
 /// Makes sure that the run state knows every service that is still running, so that they are
 /// adopted or swept. Fails if their woodward is still running too. With `in_any_session`, that
 /// includes one whose run state was in a session's directory.
-pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Result<(), Failure> {
+pub fn recover(places: &Places, in_any_session: bool, what: &str) -> Result<(), Failure> {
     let has_table = woodward_keeper::look(&places.run).is_ok();
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
         return Ok(());

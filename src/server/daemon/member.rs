@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 use woodward_engine::cluster::{Name, Request, Timing};
+use woodward_host::net::tls::Files;
+use woodward_host::os::Os;
+use woodward_host::record::Record;
+use woodward_host::settings::{self, Settings};
+use woodward_model::plan::Plan;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::fnv1a;
+use woodward_runtime::Handle;
+use woodward_runtime::hosts::groups::Groups;
 
 use crate::cluster::failsafe::Port;
 use crate::cluster::job_claims::JobClaims;
 use crate::cluster::reporter::{self, ProblemReporter};
 use crate::cluster::store::etcd::{self, Etcd};
 use crate::cluster::{self, Prepared};
-use crate::net::tls::Files;
-use crate::os::Os;
-use crate::plan::Plan;
-use crate::record::Record;
-use crate::runtime::Handle;
-use crate::runtime::hosts::groups::Groups;
-use crate::settings::{self, Settings};
-use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
-use crate::util::values::fnv1a;
 
 /// A cluster node that is ready to join.
 pub(super) struct Member {
@@ -75,7 +75,7 @@ pub(super) async fn prepare(
         enable_watchdog(os, settings, first)?;
     }
 
-    let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
+    let site = woodward_model::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
     let prepared =
         prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
     let prepared = prepared.with_etcd(store.clone());
@@ -101,7 +101,7 @@ pub(super) fn open_cluster(
         let why = "it has [failover], but the `etcd` setting is empty".to_owned();
         return Err(wrong(why).hint(format!(
             "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
-            crate::settings::file_to_edit()
+            woodward_host::settings::file_to_edit()
         )));
     }
 
@@ -109,7 +109,7 @@ pub(super) fn open_cluster(
     let node: Name = node_name(settings, &host, plans).into();
     if node.is_empty() || node.contains('/') {
         return Err(wrong(format!("\"{node}\" is not a valid node name"))
-            .hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit())));
+            .hint(format!("set node = \"h1\" in {}", woodward_host::settings::file_to_edit())));
     }
 
     let password_file = optional_path(&settings.etcd_password_file);
@@ -132,9 +132,8 @@ pub(super) fn open_directory(
     let node = node_name(settings, &host, plans);
     if node.is_empty() || node.contains('/') {
         let failure = Failure::new(Code::Config, format!("\"{node}\" is not a valid node name"));
-        return Err(
-            failure.hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit()))
-        );
+        return Err(failure
+            .hint(format!("set node = \"h1\" in {}", woodward_host::settings::file_to_edit())));
     }
     let password_file = optional_path(&settings.etcd_password_file);
     let etcd =
@@ -292,8 +291,9 @@ impl Joined {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::tree::{self, Options};
+
     use super::*;
-    use crate::tree::{self, Options};
 
     #[test]
     fn a_host_matches_its_node_name_with_or_without_a_domain() {

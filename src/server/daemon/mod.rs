@@ -10,18 +10,18 @@
 //! new one.
 
 #[cfg(feature = "full")]
-pub(crate) mod alerts;
-pub(crate) mod capacity;
+pub mod alerts;
+pub mod capacity;
 #[cfg(feature = "full")]
 mod decision_store;
 #[cfg(feature = "full")]
 mod directory;
-pub(crate) mod drop_in;
+pub mod drop_in;
 #[cfg(feature = "full")]
 mod etcd_trial;
-pub(crate) mod existing;
-pub(crate) mod left_out;
-pub(crate) mod lost_state;
+pub mod existing;
+pub mod left_out;
+pub mod lost_state;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
 mod moved_services;
@@ -29,10 +29,10 @@ mod secrets;
 mod signals;
 mod startup;
 mod status;
-pub(crate) mod surroundings;
+pub mod surroundings;
 mod terminal;
-pub(crate) mod trees;
-pub(crate) mod trial;
+pub mod trees;
+pub mod trial;
 
 use std::cell::{Cell, OnceCell};
 use std::os::fd::OwnedFd;
@@ -50,23 +50,27 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
+use woodward_host::os::channels::notify::{NotifyServer, UnauthorizedSender};
+use woodward_host::os::{self, Os};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::{Places, Record};
+use woodward_host::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
+use woodward_model::plan::Plan;
+use woodward_model::plan::supervisord::Level;
+use woodward_model::util::diagnostic::Diagnostic;
+use woodward_model::util::report::{Code, Failure, MESSAGE_FORMAT, background, print_stderr};
+use woodward_model::util::task::spawn;
+use woodward_runtime::embedding::task::Tasks;
+use woodward_runtime::faults::Faults;
+#[cfg(feature = "full")]
+use woodward_runtime::systemd::own_unit::OwnUnit;
+#[cfg(feature = "full")]
+use woodward_runtime::systemd::stop_order::StopOrder;
+#[cfg(feature = "full")]
+use woodward_runtime::systemd::user_timeout;
+use woodward_runtime::{self as runtime, Ends, KernelConfig};
 
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
-use crate::os::channels::notify::{NotifyServer, UnauthorizedSender};
-use crate::os::{self, Os};
-use crate::plan::Plan;
-use crate::plan::supervisord::Level;
-use crate::record::events::kinds::EventKind;
-use crate::record::{Places, Record};
-use crate::runtime::embedding::task::Tasks;
-use crate::runtime::faults::Faults;
-#[cfg(feature = "full")]
-use crate::runtime::systemd::{own_unit::OwnUnit, stop_order::StopOrder, user_timeout};
-use crate::runtime::{self, Ends, KernelConfig};
-use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
-use crate::util::diagnostic::Diagnostic;
-use crate::util::report::{Code, Failure, MESSAGE_FORMAT, background, print_stderr};
-use crate::util::task::spawn;
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{
@@ -112,7 +116,7 @@ pub fn run(args: Args) -> ExitCode {
 
     // Other users must reach some of the daemon's directories and cgroups. Services get their umask
     // and their limits from the keeper, so these changes do not affect them.
-    crate::import::supervisord::own::note_inherited(os::own_process::umask::set_own());
+    woodward_model::import::supervisord::own::note_inherited(os::own_process::umask::set_own());
 
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
@@ -193,7 +197,7 @@ async fn supervise(
     let signals = os.signals();
     let read = settings::load(&args.set);
     if read.as_ref().is_ok_and(|loaded| loaded.settings.format == settings::Format::Json) {
-        let _ = MESSAGE_FORMAT.set(crate::record::destinations::console::json_message);
+        let _ = MESSAGE_FORMAT.set(woodward_host::record::destinations::console::json_message);
     }
 
     if let Err(error) = secrets::resume(os) {
@@ -266,7 +270,7 @@ async fn supervise(
         checked.invalid_alerts,
     )?;
     let (upgrades, upgrade_requests) = unbounded_channel();
-    tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
+    tracing::info!(target: "woodward::daemon", found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
 
     trees_running.set(true);
     let has_no_tree = plans.is_empty();

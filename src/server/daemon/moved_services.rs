@@ -5,12 +5,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::plan::Plan;
-use crate::runtime::recovery::applied::Applied;
-use crate::tree::{self, Options};
-use crate::util::input;
-use crate::util::report::{Code, Failure};
-use crate::util::values::{encoding, shell_quote};
+use woodward_model::plan::Plan;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::{encoding, shell_quote};
+use woodward_runtime::recovery::applied::Applied;
 
 /// Fails if one of the `plans` of a run of 0.10 gives a service another directory than it has, or
 /// a path that a deploy can redirect. The calling process must have the working directory of the

@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-
-use crate::os::Os;
-use crate::util::secrets::collection;
+use woodward_host::os::Os;
+use woodward_model::util::secrets::collection;
 
 const NAME: &str = "secrets";
 

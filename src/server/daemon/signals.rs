@@ -30,20 +30,20 @@ use nix::unistd::Pid;
 use sd_notify::NotifyState;
 use tokio::sync::mpsc::UnboundedReceiver;
 use woodward_engine::spec;
+use woodward_host::os::Os;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_host::record::view::State;
+use woodward_host::settings::{self, Flag, Loaded, Setting};
+use woodward_model::plan::supervisord::{Level, with_program_names};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_model::util::values::list_first;
+use woodward_runtime::apply::{Operation, Wanted};
+use woodward_runtime::changes::Terms;
+use woodward_runtime::{Handle, Who};
 
 use super::terminal::Terminal;
-use crate::os::Os;
-use crate::plan::supervisord::{Level, with_program_names};
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::record::view::State;
-use crate::runtime::apply::{Operation, Wanted};
-use crate::runtime::changes::Terms;
-use crate::runtime::{Handle, Who};
-use crate::settings::{self, Flag, Loaded, Setting};
-use crate::util::report::print_stderr;
-use crate::util::task::{spawn, spawn_blocking};
-use crate::util::values::list_first;
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop
 /// signal of images that run systemd.
@@ -151,7 +151,7 @@ pub(super) async fn handle_signals(
     };
     if handle.own_stop_signals() == 0 {
         log_request(first, "exit");
-        handle.update_directory(crate::runtime::hosts::directory::Update::ShutdownRequested);
+        handle.update_directory(woodward_runtime::hosts::directory::Update::ShutdownRequested);
     }
 
     let is_drop_in = handle.program_groups().drop_in_tree().is_some();

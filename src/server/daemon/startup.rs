@@ -7,27 +7,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::unistd::Gid;
+use woodward_host::os::Found;
+use woodward_host::record::Record;
+use woodward_host::record::events::typed::Notice;
+use woodward_host::settings::{self, Loaded, Refused, Setting, Settings};
+use woodward_model::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
+use woodward_model::plan::{Plan, accounts, external};
+use woodward_model::tree::named_files::{self, Hashing};
+use woodward_model::tree::syntax::head;
+use woodward_model::tree::{self, Files, Options};
+use woodward_model::util::atomic_file;
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::changes::{notice, stored_users};
+use woodward_runtime::hosts::groups::{GIVEN_TOKEN, Groups, Token, token};
+use woodward_runtime::recovery::applied::{Applied, SETTINGS_FILE, Source, StartCommand};
+use woodward_runtime::recovery::boot::NextStart;
+use woodward_runtime::saved::Saved;
 
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
-use crate::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
-use crate::os::Found;
-use crate::plan::{Plan, accounts, external};
-use crate::record::Record;
-use crate::record::events::typed::Notice;
-use crate::runtime::changes::{notice, stored_users};
-use crate::runtime::hosts::groups::{GIVEN_TOKEN, Groups, Token, token};
-use crate::runtime::recovery::applied::{Applied, SETTINGS_FILE, Source, StartCommand};
-use crate::runtime::recovery::boot::NextStart;
-use crate::runtime::saved::Saved;
-use crate::settings::{self, Loaded, Refused, Setting, Settings};
-use crate::tree::named_files::{self, Hashing};
-use crate::tree::syntax::head;
-use crate::tree::{self, Files, Options};
-use crate::util::atomic_file;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::spawn_blocking;
 
 /// The trees that this daemon starts with.
 pub(super) struct InitialTrees {
@@ -399,7 +399,7 @@ fn check_on_this_host(plan: &Plan, settings: &Settings, saved: &Saved) -> Result
         let why = "it has [failover] or `ready.service`, but the `etcd` setting is empty";
         return Err(Failure::new(Code::Config, why).hint(format!(
             "set `etcd` in {}, which needs a restart of woodward",
-            crate::settings::file_to_edit()
+            woodward_host::settings::file_to_edit()
         )));
     }
 
@@ -437,7 +437,7 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
         print_stderr(format_args!(
             "warning: {id} starts without the saved variable {name}, because its file no longer has it\n\
              hint: discard the value with woodward apply {} --unset {name}",
-            crate::util::values::shell_quote(&[file.display().to_string()])
+            woodward_model::util::values::shell_quote(&[file.display().to_string()])
         ));
     }
     vars
@@ -575,9 +575,10 @@ pub(super) fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::os::Role;
+
     use super::trees::Trees;
     use super::*;
-    use crate::os::Role;
 
     #[test]
     fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {

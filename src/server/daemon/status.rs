@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use sd_notify::NotifyState;
-
-use crate::os::Os;
-use crate::runtime::Handle;
+use woodward_host::os::Os;
+use woodward_runtime::Handle;
 
 /// The minimum interval between two status updates to the service manager. Memory trimming polls at
 /// the same interval.

@@ -1,13 +1,13 @@
 //! Warns about what woodward cannot do from the place in systemd's hierarchy in which it was
 //! started.
 
-use crate::os::SharedService;
-use crate::plan::Plan;
-use crate::plan::resources::Home;
+use woodward_host::os::SharedService;
+use woodward_model::plan::Plan;
+use woodward_model::plan::resources::Home;
 
 /// Returns a warning if the trees have limits that need a cgroup which woodward shares with another
 /// service.
-pub(crate) fn unenforced_limits(plans: &[Plan]) -> Option<String> {
+pub fn unenforced_limits(plans: &[Plan]) -> Option<String> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
     if !workers
         .any(|it| it.cgroup_limits().given().any(|limit| *limit.controller.home() == Home::V2))
@@ -23,7 +23,7 @@ pub(crate) fn unenforced_limits(plans: &[Plan]) -> Option<String> {
 /// services. systemd then signals all processes of the session or service at once. A unit that runs
 /// the command itself can have `ExecStop=`.
 #[cfg(feature = "full")]
-pub(crate) fn unordered_shutdown(plans: &[Plan]) -> Option<String> {
+pub fn unordered_shutdown(plans: &[Plan]) -> Option<String> {
     let has_systemd = std::path::Path::new("/run/systemd/system").is_dir();
     let has_order = plans.iter().any(|plan| {
         plan.workers.iter().filter(|worker| !worker.oneshot && worker.external.is_none()).count()

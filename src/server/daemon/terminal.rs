@@ -8,9 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-
-use crate::os::Stat;
-use crate::util::task::spawn;
+use woodward_host::os::Stat;
+use woodward_model::util::task::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A shell may pass a hang-up on a moment before the terminal is gone.

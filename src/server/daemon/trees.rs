@@ -3,49 +3,49 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::plan::failover::{self, Site};
-use crate::plan::{Plan, WorkerPlan, sockets, together};
-use crate::settings::{Refused, Settings};
-use crate::tree::syntax::head::follow_pointer;
-pub(crate) use crate::tree::syntax::head::{is_id, literal_tree_id};
-use crate::tree::{self, Options, Reading};
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::pluralize;
+use woodward_host::settings::{Refused, Settings};
+use woodward_model::plan::failover::{self, Site};
+use woodward_model::plan::{Plan, WorkerPlan, sockets, together};
+use woodward_model::tree::syntax::head::follow_pointer;
+pub use woodward_model::tree::syntax::head::{is_id, literal_tree_id};
+use woodward_model::tree::{self, Options, Reading};
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::values::pluralize;
 
 /// The options that select the trees to run.
 #[derive(clap::Args)]
-pub(crate) struct Trees {
+pub struct Trees {
     /// Tree files [default: all files in the `trees` directory]
     #[arg(value_name = "FILE")]
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// Set a variable of the trees
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
-    pub(crate) vars: Vec<(String, String)>,
+    pub vars: Vec<(String, String)>,
     /// Run only the subtree at this path, as a separate tree
     #[arg(long, value_name = "PATH")]
-    pub(crate) at: Option<String>,
+    pub at: Option<String>,
     /// Act as an init process even when not running as PID 1
     #[arg(long)]
-    pub(crate) init: bool,
+    pub init: bool,
 }
 
-pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
+pub fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Reads the files, and returns their plans and warnings. All errors are printed, and `Err` carries
 /// the exit code.
-pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+pub fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
     read(files, &options(trees))
 }
 
 /// Returns the options for reading the files, apart from the variables.
-pub(crate) fn options(trees: &Trees) -> Options {
-    let mut options = crate::settings::boot::tree_options();
-    options.environment.extend(crate::settings::boot::environment(&trees.files));
+pub fn options(trees: &Trees) -> Options {
+    let mut options = woodward_host::settings::boot::tree_options();
+    options.environment.extend(woodward_host::settings::boot::environment(&trees.files));
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result
 }
 
 /// Returns the reasons why a `strict` group cannot run on this host.
-pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String> {
+pub fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String> {
     let Some(failover) = &plan.failover else { return Vec::new() };
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = Site { members: settings.etcd.0.len(), watchdog };
@@ -150,7 +150,7 @@ pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String>
 }
 
 /// Returns the failure of a command that would start services with invalid settings.
-pub(crate) fn cannot_run_with_settings(refused: Refused) -> Failure {
+pub fn cannot_run_with_settings(refused: Refused) -> Failure {
     settings_failure(&refused, |errors| {
         format!("cannot run: {errors} in the settings; nothing was started")
     })
@@ -158,7 +158,7 @@ pub(crate) fn cannot_run_with_settings(refused: Refused) -> Failure {
 
 /// Returns the failure of a command that only reads invalid settings.
 #[cfg(feature = "full")]
-pub(crate) fn cannot_read_settings(refused: Refused) -> Failure {
+pub fn cannot_read_settings(refused: Refused) -> Failure {
     settings_failure(&refused, |errors| format!("cannot read the settings: {errors}"))
 }
 
@@ -169,7 +169,7 @@ fn settings_failure(refused: &Refused, summary: impl Fn(&str) -> String) -> Fail
         .hint("fix the settings, then check them with woodward settings")
 }
 
-pub(crate) fn absolute(path: &Path) -> PathBuf {
+pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
 ///
 /// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to
 /// another release.
-pub(crate) fn through_links(file: &Path) -> PathBuf {
+pub fn through_links(file: &Path) -> PathBuf {
     match linked_directory() {
         Some(directory) if !has_parent_component(file) => absolute(&directory.join(file)),
         _ => file.to_owned(),
@@ -186,7 +186,7 @@ pub(crate) fn through_links(file: &Path) -> PathBuf {
 }
 
 /// Returns `$PWD` if it names the current directory through a symbolic link.
-pub(crate) fn linked_directory() -> Option<PathBuf> {
+pub fn linked_directory() -> Option<PathBuf> {
     let logical = PathBuf::from(std::env::var_os("PWD")?);
     let physical = std::env::current_dir().ok()?;
     let is_link = logical.is_absolute() && !has_parent_component(&logical) && logical != physical;
@@ -198,8 +198,8 @@ fn has_parent_component(path: &Path) -> bool {
 }
 
 /// Warns of a tree that is Pacemaker's to start, unless its resource agent is starting it.
-pub(crate) fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
-    if crate::os::pacemaker::is_under_agent() {
+pub fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
+    if woodward_host::os::pacemaker::is_under_agent() {
         return None;
     }
     let id = &plans.iter().find(|plan| plan.pacemaker.is_some())?.tree.id;
@@ -211,8 +211,8 @@ pub(crate) fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
 }
 
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
-pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let files = match crate::runtime::recovery::boot::tree_files_in(trees) {
+pub fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let files = match woodward_runtime::recovery::boot::tree_files_in(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
             return Err(Failure::new(
                 Code::Config,

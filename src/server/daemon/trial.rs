@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::fcntl::OFlag;
+use woodward_host::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
+use woodward_model::plan::KillMode;
+use woodward_model::util::input::{READ_TIMEOUT, hang};
+use woodward_model::util::report::{self, Code, Failure, end};
+use woodward_model::util::version;
 
 use crate::control::client::Client;
-use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
-use crate::plan::KillMode;
-use crate::util::input::{READ_TIMEOUT, hang};
-use crate::util::report::{self, Code, Failure, end};
-use crate::util::version;
 
 /// A binary whose trial takes longer than this is rejected.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,13 +73,13 @@ fn check_running_version(socket: &Path) -> Result<(), Failure> {
 
 /// Runs the trial of the binary `file`, and returns the reason if it cannot take over. Otherwise it
 /// returns the open file that was tested, even if its path now names another file.
-pub async fn test_binary(file: &Path, os: &Os) -> Result<OwnedFd, Failure> {
+pub(crate) async fn test_binary(file: &Path, os: &Os) -> Result<OwnedFd, Failure> {
     let cannot = |why: String| {
         Failure::new(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
     };
     // The new keeper could not watch the services, so it would report them as exited and have them
     // killed.
-    if crate::os::lacks_pidfd_open() {
+    if woodward_host::os::lacks_pidfd_open() {
         let why =
             "the services cannot be handed over without the system call pidfd_open (Linux 5.3)";
         return Err(cannot(why.to_owned())

@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::path::Path;
 
-use crate::os::Os;
-use crate::plan::Plan;
-use crate::record::Record;
-use crate::runtime::Handle;
-use crate::runtime::hosts::groups::Groups;
-use crate::settings::Settings;
-use crate::util::report::{Code, Failure};
+use woodward_host::os::Os;
+use woodward_host::record::Record;
+use woodward_host::settings::Settings;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::Handle;
+use woodward_runtime::hosts::groups::Groups;
 
 /// An uninhabited stand-in for a node that is ready to join.
 pub(super) struct Member(Infallible);

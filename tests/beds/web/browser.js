@@ -56,7 +56,7 @@ export async function open(options = {}) {
  * @param {string} url the console's link
  */
 export async function usePageFromCheckout(page, url) {
-  const files = join(import.meta.dirname, "../../../src/web/page");
+  const files = join(import.meta.dirname, "../../../src/commands/web/page");
   await page.route("**/page/**", (route) => route.fulfill({ path: join(files, route.request().url().split("/page/").at(-1) ?? "") }));
   await page.route(new URL(".", url).href, async (route) =>
     route.fulfill({ response: await route.fetch(), body: readFileSync(join(files, "index.html")) }));

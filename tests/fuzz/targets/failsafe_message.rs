@@ -1,6 +1,6 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
-    woodward::internal::fuzz::failsafe_message,
+    woodward_commands::fuzz::failsafe_message,
     data
 ));

@@ -1,6 +1,6 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
-    woodward::internal::fuzz::tree_expression,
+    woodward_commands::fuzz::tree_expression,
     data
 ));

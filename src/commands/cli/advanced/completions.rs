@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use clap::{Arg, Command};
 use clap_complete::Shell;
+use woodward_model::util::report::{self, Code};
+use woodward_server::control::api::requests;
+use woodward_server::control::target::Target;
 
 use crate::cli::docs::help;
-use crate::control::api::requests;
-use crate::control::target::Target;
-use crate::util::report::{self, Code};
 
 /// The longest time for which a daemon that does not answer can block the shell.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,13 +57,13 @@ complete -c woodward -n '__fish_woodward_services | string length -q' -f -a '(__
 /// of a running daemon.
 #[derive(clap::Args)]
 #[command(after_help = "To try it in bash: source <(woodward completions bash)")]
-pub struct Args {
+pub(crate) struct Args {
     /// The shell to print a script for
     shell: Shell,
 }
 
 /// Prints the script.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let mut program = without_hidden(&crate::cli::definition()).version(env!("CARGO_PKG_VERSION"));
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "woodward", &mut script);
@@ -105,14 +105,14 @@ fn without_hidden(command: &Command) -> Command {
 
 /// Print the service names that complete a command line
 #[derive(clap::Args)]
-pub struct CompleteArgs {
+pub(crate) struct CompleteArgs {
     /// The arguments up to and including the one under the cursor
     #[arg(last = true)]
     words: Vec<String>,
 }
 
 /// Prints one candidate per line. Prints nothing if no name is expected or no daemon answers.
-pub fn complete(args: &CompleteArgs) -> ExitCode {
+pub(crate) fn complete(args: &CompleteArgs) -> ExitCode {
     if let Some((current, before)) = args.words.split_last()
         && !current.starts_with('-')
         && let Some(ExpectedName { trees_only, socket }) =

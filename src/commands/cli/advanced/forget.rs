@@ -6,15 +6,15 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::control::offline;
-use crate::control::places::Kept;
-use crate::control::resolve;
-use crate::control::target::{Target, host};
-use crate::daemon::existing::other_trees_left;
-use crate::record::events::fact::FactLine;
-use crate::runtime::changes::store::revisions_directory;
-use crate::runtime::saved;
-use crate::util::report::{self, Code, Failure};
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::changes::store::revisions_directory;
+use woodward_runtime::saved;
+use woodward_server::control::offline;
+use woodward_server::control::places::Kept;
+use woodward_server::control::resolve;
+use woodward_server::control::target::{Target, host};
+use woodward_server::daemon::existing::other_trees_left;
 
 /// Delete the history of a tree that is not running
 ///
@@ -26,7 +26,7 @@ use crate::util::report::{self, Code, Failure};
 /// With --var, it keeps the history and deletes only variables that were saved
 /// with `apply --save`. Use this if a saved value keeps the tree from starting.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree names, as shown by `woodward status`
     #[arg(value_name = "TREE", required = true)]
     trees: Vec<String>,
@@ -41,7 +41,7 @@ pub struct Args {
 }
 
 /// Runs the command. All trees are checked before any is deleted.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(forget(&args).map(|()| Code::Done))
 }
 
@@ -213,7 +213,7 @@ fn check_not_running(
         trees.extend(other_trees_left(run, &[asked.to_owned()]));
         let sweep = format!("woodward sweep {}{state_flag}", trees.join(" "));
         let mut hint = format!("run `{sweep}` to stop {them}");
-        if !crate::os::pacemaker::is_running() {
+        if !woodward_host::os::pacemaker::is_running() {
             hint += &format!(", or `woodward run FILE` to supervise {them} again");
         }
         return Err(Failure::new(Code::Failed, message).hint(hint));

@@ -1,12 +1,12 @@
-//! `woodward guard`: the subcommands that [`crate::cluster::guard`] implements.
+//! `woodward guard`: the subcommands that [`woodward_server::cluster::guard`] implements.
 
 use std::process::ExitCode;
 
-use crate::cluster::guard::{connect, lock, proxy};
+use woodward_server::cluster::guard::{connect, lock, proxy};
 
 /// Protect a shared resource with fencing tokens
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     guard: Guard,
 }
@@ -19,7 +19,7 @@ enum Guard {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let done = match args.guard {
         Guard::Proxy(args) => proxy::run(args),
         Guard::Connect(args) => connect::run(args),

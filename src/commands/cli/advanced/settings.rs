@@ -4,16 +4,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use serde::Serialize;
+use woodward_host::settings::{self, Flag, Loaded, Setting, keys};
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::{Target, invalid_response, query_each, warn_if_silent};
+use woodward_server::daemon::alerts;
+use woodward_server::daemon::trees::{cannot_read_settings, variable};
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
-use crate::daemon::alerts;
-use crate::daemon::trees::{cannot_read_settings, variable};
-use crate::settings::{self, Flag, Loaded, Setting, keys};
 use crate::ui::style::width;
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure};
 
 /// Show the daemon's settings and where each value comes from
 ///
@@ -21,7 +21,7 @@ use crate::util::report::{self, Code, Failure};
 /// environment has changed since the daemon started, a line marked `now` shows
 /// the value that a new daemon would use.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Print a JSON array with one object per daemon
     #[arg(long)]
     json: bool,
@@ -52,7 +52,7 @@ struct SettingRow {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(print(&args))
 }
 

@@ -4,17 +4,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_host::os;
+use woodward_host::settings;
+use woodward_model::util::report::{Code, Failure, end, print};
+use woodward_model::util::values::quantities;
+use woodward_server::control::places::Places;
+use woodward_server::control::target::host;
+use woodward_server::daemon::existing::other_trees_left;
+use woodward_server::daemon::lost_state;
+use woodward_server::daemon::trees::{self, Trees};
+
 use crate::cli::running::run;
-use crate::control::places::Places;
-use crate::control::target::host;
-use crate::daemon::existing::other_trees_left;
-use crate::daemon::lost_state;
-use crate::daemon::trees::{self, Trees};
-use crate::os;
-use crate::settings;
-use crate::tools::operations::sweep::terminate_leftovers;
-use crate::util::report::{Code, Failure, end, print};
-use crate::util::values::quantities;
+use crate::operations::sweep::terminate_leftovers;
 
 /// Stop the processes left behind by a woodward that was killed
 ///
@@ -30,7 +31,7 @@ use crate::util::values::quantities;
     mut_arg("init", |arg| arg.help("Read the tree files as `run --init` does")),
     mut_arg("at", |arg| arg.help("The subtree that was given to `run --at`"))
 )]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     trees: Trees,
     /// The directory that was given to `run --state`
@@ -42,7 +43,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     end(sweep(args).map(|()| Code::Done))
 }
 

@@ -2,20 +2,20 @@
 
 use std::process::ExitCode;
 
-use crate::daemon::trees::cannot_read_settings;
-use crate::daemon::trees::installed_tree_files;
-use crate::settings;
-use crate::util::report::{self, Code, Failure};
+use woodward_host::settings;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::daemon::trees::cannot_read_settings;
+use woodward_server::daemon::trees::installed_tree_files;
 
 /// List the tree files that `woodward run` uses by default
 ///
 /// Exits with 1 if there are none. Use it as ExecCondition= to keep a unit from
 /// failing before a tree is installed.
 #[derive(clap::Args)]
-pub struct Args {}
+pub(crate) struct Args {}
 
 /// Runs the command.
-pub fn run(_: &Args) -> ExitCode {
+pub(crate) fn run(_: &Args) -> ExitCode {
     report::end(list())
 }
 

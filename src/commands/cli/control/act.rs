@@ -6,35 +6,35 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, Signal};
+use woodward_host::os::clock;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::State;
+use woodward_host::record::work::WorkAtRisk;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::{list_first, shell_quote};
+use woodward_runtime::apply::{PathForecast, What};
+use woodward_runtime::verdict::waiting::describe;
+use woodward_server::control::api::requests::{ChildCommand, Operation, Requester};
+use woodward_server::control::api::{Command, Forecast, Impact, Step, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::Target;
 
 use super::selection::{Selection, is_pattern};
 use super::sequence::in_optional_order;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
-use crate::control::api::requests::{ChildCommand, Operation, Requester};
-use crate::control::api::{Command, Forecast, Impact, Step, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::Target;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::format::is_within;
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::State;
-use crate::record::work::WorkAtRisk;
-use crate::runtime::apply::{PathForecast, What};
-use crate::runtime::verdict::waiting::describe;
-use crate::tools::operations::own_wait;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
+use crate::operations::own_wait;
+use crate::operations::wait::{Timeout, WaitMonitor};
 use crate::ui::progress::{Activity, ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::{list_first, shell_quote};
 
 /// A message names at most this many paths.
 const MAX_NAMED: usize = 8;
 
 /// The options shared by the commands that act on children.
 #[derive(clap::Args)]
-pub struct RequestArgs {
+pub(crate) struct RequestArgs {
     /// The reason, shown in the status and the event log
     #[arg(short, long = "message", value_name = "TEXT")]
     pub(in crate::cli) message: Option<String>,
@@ -51,7 +51,7 @@ pub struct RequestArgs {
 }
 
 /// A command to run on one or more children.
-pub struct ChildRequest<'a> {
+pub(crate) struct ChildRequest<'a> {
     /// The command with its own options, and without a path.
     pub command: ChildCommand,
     /// The children to act on.
@@ -59,7 +59,7 @@ pub struct ChildRequest<'a> {
 }
 
 /// Parses the value of `start --arg`.
-pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_template_argument(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
@@ -67,7 +67,7 @@ pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
 }
 
 /// Fails if template arguments are given for anything but a single path.
-pub fn check_template_selection(
+pub(crate) fn check_template_selection(
     selection: &Selection,
     arguments: &[(String, String)],
 ) -> Result<(), Failure> {
@@ -80,12 +80,12 @@ pub fn check_template_selection(
 
 /// Sends the request for each selected path in turn. All paths are resolved first, so nothing is
 /// done if one is invalid.
-pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+pub(crate) fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(send_all(args, request))
 }
 
 /// Prints what a `stop` or `restart` would affect, or why it would be refused. It changes nothing.
-pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+pub(crate) fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(preview_all(args, request))
 }
 

@@ -5,16 +5,17 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_server::control::stream::client::{self, AttachOptions};
+use woodward_server::control::target::Target;
+
 use super::exec::with_service;
-use crate::control::stream::client::{self, AttachOptions};
-use crate::control::target::Target;
 
 /// Connect to the console of a service
 ///
 /// The service must have console = true. This shows the last screenful and makes
 /// you the typist. Any number of other clients can watch. Press Ctrl-] to detach.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The service's path, or a unique suffix of it
     pub(in crate::cli) path: String,
     /// Watch without typing
@@ -27,14 +28,14 @@ pub struct Args {
     #[arg(long, conflicts_with = "read_only")]
     pub(in crate::cli) control_keys: bool,
     /// Detach after this time and exit with 75 [default: 30s with --send]
-    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
+    #[arg(long, value_name = "TIME", value_parser = woodward_model::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
     #[command(flatten)]
     pub(in crate::cli) target: Target,
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let Args { path, read_only, send, control_keys, timeout, target } = args;
     let options =
         AttachOptions { read_only, control_keys, send: send.map(OsString::into_vec), timeout };

@@ -4,11 +4,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::values::encoding;
+use woodward_server::control::stream::client::{self, ExecOptions, Service};
+use woodward_server::control::target::Target;
+
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::stream::client::{self, ExecOptions, Service};
-use crate::control::target::Target;
-use crate::util::report::Failure;
-use crate::util::values::encoding;
 
 /// Run a command in the environment of a running service
 ///
@@ -16,14 +17,14 @@ use crate::util::values::encoding;
 /// and sandbox, or runs inside its container. woodward exits with the command's
 /// exit code.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The service's path, or a unique suffix of it
     pub(in crate::cli) path: String,
     /// Use pipes even if standard input and output are a terminal
     #[arg(long, short = 'T')]
     pub(in crate::cli) no_tty: bool,
     /// Terminate the command after this time and exit with 75
-    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
+    #[arg(long, value_name = "TIME", value_parser = woodward_model::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
     #[command(flatten)]
     pub(in crate::cli) target: Target,
@@ -33,7 +34,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let command =
         args.command.iter().map(|word| encoding::from_bytes(word.as_encoded_bytes())).collect();
     let options = ExecOptions { command, no_tty: args.no_tty, timeout: args.timeout };

@@ -3,15 +3,16 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_model::util::values::quantities;
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
-use crate::util::values::quantities;
 
 /// Suspend automatic restarts until `release`
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     who: Selection,
     /// Release automatically after this time, such as 2h
@@ -22,7 +23,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let command = ChildCommand { lasts: args.time, ..ChildCommand::new(Command::Hold) };
     send_request(&args.request, &ChildRequest { command, selection: &args.who })
 }

@@ -2,14 +2,15 @@
 
 use std::process::ExitCode;
 
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
 
 /// Resume automatic restarts and start services that exited while held
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     who: Selection,
     #[command(flatten)]
@@ -17,7 +18,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     send_request(
         &args.request,
         &ChildRequest { command: ChildCommand::new(Command::Release), selection: &args.who },

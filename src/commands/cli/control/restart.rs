@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
 
 /// Restart services; does not count toward the restart limit
 ///
@@ -15,7 +16,7 @@ use crate::control::api::requests::ChildCommand;
 /// load an edited tree file or environment file, use `woodward apply`. For the
 /// files that a one-shot may write, see `woodward help environment_file`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     who: Selection,
     /// Do not restart the siblings that a crash would restart
@@ -32,7 +33,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let command =
         ChildCommand { only: args.only, now: args.now, ..ChildCommand::new(Command::Restart) };
     let request = ChildRequest { command, selection: &args.who };

@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 
 use glob::{MatchOptions, Pattern};
+use woodward_host::record::state::ChildState;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::{Command, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::warn_if_silent;
 
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::api::{Command, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::warn_if_silent;
-use crate::plan::ChildPath;
-use crate::record::state::ChildState;
-use crate::util::report::{Code, Failure};
 
 /// Makes `*` match only within one component of a path.
 const MATCH_OPTIONS: MatchOptions = MatchOptions {
@@ -21,7 +21,7 @@ const MATCH_OPTIONS: MatchOptions = MatchOptions {
 
 /// The children selected on the command line.
 #[derive(clap::Args)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// Services or supervisors: full paths, unique suffixes of paths, or patterns
     /// such as 'site/web*'
     #[arg(value_name = "PATH", required_unless_present = "all")]
@@ -161,7 +161,7 @@ pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Fa
         let name = path
             .trim_end_matches(|c: char| c.is_ascii_digit())
             .trim_end_matches(['-', '_', '@', '#']);
-        crate::control::resolve::ends_with(name, asked)
+        woodward_server::control::resolve::ends_with(name, asked)
     };
     if found.len() > 1 && found.iter().all(is_numbered) {
         return problem.hint(format!("did you mean '{pattern}'?"));

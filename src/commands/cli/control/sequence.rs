@@ -5,10 +5,10 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
-use crate::control::api::{Command, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::plan::ChildPath;
-use crate::util::report::Failure;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::Failure;
+use woodward_server::control::api::{Command, requests};
+use woodward_server::control::client::{Client, Endpoint};
 
 type Located<'c> = (&'c Endpoint, String);
 

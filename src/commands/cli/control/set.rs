@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_server::control::api::requests;
+use woodward_server::control::target::Target;
+use woodward_server::daemon::trees::variable;
+
 use crate::cli::deploy::cluster::{explain_not_found, is_in_failover_group};
 use crate::cli::running::apply::{Output, send_and_follow};
-use crate::control::api::requests;
-use crate::control::target::Target;
-use crate::daemon::trees::variable;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::operations::wait::{Timeout, WaitMonitor};
 
 /// Change the resource limits of a running service
 ///
@@ -17,7 +18,7 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 /// change survives daemon restarts and applies, and lasts until it is reset or
 /// woodward is stopped. Use --save to make it permanent, except in a failover group.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The service's path, or a unique suffix of it
     path: String,
     /// A limit, such as memory_max=2G; KEY= restores the tree file's value
@@ -42,7 +43,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(set(&args))
 }
 

@@ -2,16 +2,17 @@
 
 use std::process::ExitCode;
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::values::quantities;
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
-use crate::util::report::Failure;
-use crate::util::values::quantities;
 
 /// Send a signal to the main process of a service
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The service's path, or a unique suffix of it
     path: String,
     /// Signal name, such as SIGUSR1 or USR1
@@ -22,7 +23,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let number = match (quantities::signal(&args.signal), quantities::signal(&args.path)) {
         (Ok(number), _) => number,
         // The arguments are swapped, in the order that `kill(1)` uses.

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::Target;
-use crate::os::clock;
-use crate::record::format::{self, is_within};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::quantities;
+use woodward_host::os::clock;
+use woodward_host::record::format::{self, is_within};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::quantities;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::Target;
 
 /// Suppress alerts for a while, or acknowledge a problem
 ///
@@ -18,7 +18,7 @@ use crate::util::values::quantities;
 /// that is still open when the silence ends is announced. If PATH has an open
 /// problem, the silence acknowledges it, and also ends when it is resolved.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// A service, supervisor or tree
     #[arg(value_name = "PATH", required_unless_present = "all")]
     path: Option<String>,
@@ -42,7 +42,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     report::end(change_all(args))
 }
 
@@ -139,7 +139,7 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
 /// Returns the nodes of the failover group that `path` is in, unless the command was run with `-H`.
 fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> {
     if endpoint.daemon.in_cluster == Some(false)
-        || std::env::var_os(crate::control::client::REQUESTER_VARIABLE).is_some()
+        || std::env::var_os(woodward_server::control::client::REQUESTER_VARIABLE).is_some()
     {
         return None;
     }

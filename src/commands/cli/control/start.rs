@@ -2,18 +2,19 @@
 
 use std::process::ExitCode;
 
+use woodward_model::util::report::{self, Code};
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{
     ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_all,
 };
 use super::selection::Selection;
 use crate::cli::deploy::cluster::start_unplaced_group;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
-use crate::util::report::{self, Code};
 
 /// Start services and wait until they are ready
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     who: Selection,
     /// Create an instance of a template [repeatable]
@@ -24,7 +25,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     if let Err(failure) = check_template_selection(&args.who, &args.args) {
         return failure.report();
     }

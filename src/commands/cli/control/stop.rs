@@ -2,17 +2,18 @@
 
 use std::process::ExitCode;
 
+use woodward_server::control::api::Command;
+use woodward_server::control::api::requests::ChildCommand;
+
 use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
-use crate::control::api::Command;
-use crate::control::api::requests::ChildCommand;
 
 /// Stop services without restarting them
 ///
 /// The services stay down until `start`, or until woodward is shut down and run
 /// again. Use --save to keep them down then too.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     who: Selection,
     /// Keep it stopped after a reboot or a failover, until `start`
@@ -29,7 +30,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let command =
         ChildCommand { save: args.save, now: args.now, ..ChildCommand::new(Command::Stop) };
     let request = ChildRequest { command, selection: &args.who };

@@ -2,18 +2,19 @@
 
 use std::process::ExitCode;
 
-use crate::control::api::{Request, requests};
-use crate::control::client::Client;
-use crate::control::target::Target;
-use crate::record::format::printable;
-use crate::record::waits::OpenWait;
-use crate::runtime::probes::busy::no_such_wait;
+use woodward_host::record::format::printable;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::probes::busy::no_such_wait;
+use woodward_server::control::api::{Request, requests};
+use woodward_server::control::client::Client;
+use woodward_server::control::target::Target;
+
 use crate::ui::waits::describe;
-use crate::util::report::{self, Code, Failure};
 
 /// List, cancel or force operations that wait for busy services
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Cancel this operation, and resume the services that it has drained
     #[arg(long, value_name = "ID", conflicts_with = "now")]
     pub(in crate::cli) cancel: Option<String>,
@@ -31,7 +32,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     let requester = requests::Requester::with_reason(args.message.as_deref());
 
     report::end(args.target.client().and_then(|client| match (&args.cancel, &args.now) {

@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::daemon::trees::{self, Trees, absolute, variable};
-use crate::tools::pacemaker::config::Config;
-use crate::tools::pacemaker::write;
-use crate::util::report::{Code, Failure, end, print};
+use woodward_model::util::report::{Code, Failure, end, print};
+use woodward_server::daemon::trees::{self, Trees, absolute, variable};
+
+use crate::pacemaker::config::Config;
+use crate::pacemaker::write;
 
 /// Generate Pacemaker configuration for trees
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: PacemakerCommand,
 }
@@ -43,7 +44,7 @@ struct Generate {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     end(match args.command {
         PacemakerCommand::Generate(args) => generate(args),
     })

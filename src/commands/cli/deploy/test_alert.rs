@@ -4,16 +4,16 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::alert::TestResult;
-use crate::control::api::requests;
-use crate::control::client::call_within;
-use crate::control::target::{Target, invalid_response};
-use crate::daemon::alerts::tester_without_daemon;
-use crate::daemon::trees::cannot_read_settings;
-use crate::plan::accounts;
-use crate::settings;
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure};
+use woodward_host::settings;
+use woodward_model::plan::accounts;
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::alert::TestResult;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::call_within;
+use woodward_server::control::target::{Target, invalid_response};
+use woodward_server::daemon::alerts::tester_without_daemon;
+use woodward_server::daemon::trees::cannot_read_settings;
 
 /// How long to wait for a daemon, which gives each channel 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(45);
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Each channel gets one attempt of at most 30 seconds. The exit code is 0 only
 /// if every channel has accepted the alert.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Print a JSON array with one object per channel
     #[arg(long)]
     json: bool,
@@ -34,7 +34,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(send(&args))
 }
 
@@ -87,7 +87,7 @@ fn print_results(
         )
         .hint(format!(
             "set mail_to, webhook or alert_command in {}{then}",
-            crate::settings::file_to_edit()
+            woodward_host::settings::file_to_edit()
         )));
     }
 

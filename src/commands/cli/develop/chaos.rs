@@ -1,17 +1,18 @@
 //! `woodward chaos`.
 
-use crate::control::target::Target;
-use crate::runtime::faults::Kind;
-use crate::tools::chaos::{Options, chaos};
-use crate::util::report;
-use crate::util::values::quantities;
+use woodward_model::util::report;
+use woodward_model::util::values::quantities;
+use woodward_runtime::faults::Kind;
+use woodward_server::control::target::Target;
+
+use crate::chaos::{Options, chaos};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Inject faults into a running tree and verify recovery
 #[derive(clap::Args)]
 #[command(after_help = "Faults: kill, kill-one, kill-all, hang, slow-start, exec-failure, flood.")]
-pub struct Args {
+pub(crate) struct Args {
     /// The tree, or a subtree of it
     tree: String,
     /// Random seed; the same seed gives the same faults
@@ -66,7 +67,7 @@ fn parse_fault_kind(text: &str) -> Result<Kind, String> {
 }
 
 /// Runs the command. The exit code is 0 only if no invariant was violated.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     let Args { tree, seed, time, on, rate, faults, daemon, patience, dry_run, json, target } = args;
     let options = Options {
         tree,

@@ -5,23 +5,23 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
+use woodward_host::settings;
+use woodward_model::plan::container::Engine;
+use woodward_model::plan::{Plan, WorkerPlan, programs, site, together};
+use woodward_model::tree::{self, Options};
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::values::pluralize;
+use woodward_server::daemon::capacity;
+use woodward_server::daemon::trees::{Trees, installed_tree_files, outside_pacemaker};
+use woodward_server::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 
-use crate::daemon::capacity;
-use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker};
-use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
-use crate::plan::container::Engine;
-use crate::plan::{Plan, WorkerPlan, programs, site, together};
-use crate::settings;
-use crate::tools::container;
-use crate::tree::{self, Options};
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::report::{self, Code, Failure};
-use crate::util::secrets::hide;
-use crate::util::values::pluralize;
+use crate::container;
 
 /// Check tree files for errors
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree files [default: all files in the `trees` directory]
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -40,7 +40,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(check_all(args))
 }
 
@@ -83,7 +83,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
 /// Returns the plans of trees that are being started, and the warnings that `check` prints for
 /// them. Returns nothing if a file has errors, because the daemon reports those.
 pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
-    let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
+    let options =
+        Options { vars: trees.vars.clone(), ..woodward_server::daemon::trees::options(trees) };
     let mut plans = Vec::new();
     let mut warnings = Vec::new();
     for file in &trees.files {
@@ -268,7 +269,7 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
 }
 
 /// Counts the diagnostics in words, such as `2 errors, 1 warning`.
-pub fn summary(diagnostics: &[Diagnostic]) -> String {
+pub(crate) fn summary(diagnostics: &[Diagnostic]) -> String {
     let errors =
         diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
     let parts = [(errors, "error"), (diagnostics.len() - errors, "warning")];
@@ -279,7 +280,7 @@ pub fn summary(diagnostics: &[Diagnostic]) -> String {
 
 /// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format
 /// of `check`.
-pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
+pub(crate) fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
     plan_or_errors(file, tree::read(file, options), false)
 }
 
@@ -295,7 +296,7 @@ pub(crate) fn read_tree_with_keys(
 
 /// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks.
 /// With `json`, errors go to standard error, so that standard output has only JSON.
-pub fn read_tree_with_format(
+pub(crate) fn read_tree_with_format(
     file: &Path,
     options: &Options,
     json: bool,

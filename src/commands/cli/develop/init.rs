@@ -5,12 +5,12 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::daemon::trees::is_id;
-use crate::settings::boot;
-use crate::tree::syntax::write;
-use crate::tree::{self, Files, Foreign, Severity};
-use crate::util::input;
-use crate::util::report::{self, Code, Failure};
+use woodward_host::settings::boot;
+use woodward_model::tree::syntax::write;
+use woodward_model::tree::{self, Files, Foreign, Severity};
+use woodward_model::util::input;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::daemon::trees::is_id;
 
 /// The usual names of the files that `woodward import` converts.
 const IMPORTABLE: [&str; 6] = [
@@ -27,7 +27,7 @@ const IMPORTABLE: [&str; 6] = [
 /// In this tree, a service that keeps crashing is parked and retried later, and
 /// the other services keep running. An existing file is never overwritten.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Write the tree to this file [default: ID.toml]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     report::end(init(args))
 }
 
@@ -94,7 +94,7 @@ fn init(args: &Args) -> Result<Code, Failure> {
     }
 
     for path in IMPORTABLE.map(Path::new).into_iter().filter(|path| path.is_file()) {
-        let text = crate::import::text::read(path).unwrap_or_default();
+        let text = woodward_model::import::text::read(path).unwrap_or_default();
         if let Some(foreign) = Foreign::of(path, &text) {
             let command = foreign.import_command(path);
             report::print(&format!(

@@ -11,14 +11,14 @@ use serde_json::json;
 use woodward_engine::trace::{self, Trace};
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Gen, Input, Output, PathId, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::{Extras, FactContext, FactLine};
+use woodward_host::record::format;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::sort::CollectMap;
 
-use crate::os::clock;
-use crate::record::events::fact::{Extras, FactContext, FactLine};
-use crate::record::format;
 use crate::ui::story::{self, HistoryReplay};
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
-use crate::util::sort::CollectMap;
 
 /// Step through the history of a tree, or an engine trace
 ///
@@ -26,7 +26,7 @@ use crate::util::sort::CollectMap;
 /// a trace, each step shows an input to the engine, its effects and the states
 /// that it changed. A failing property test of the engine prints such a trace.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The id of a tree, its history directory, or a trace file
     #[arg(value_name = "ID|DIR|FILE")]
     file: PathBuf,
@@ -45,7 +45,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(replay(&args))
 }
 
@@ -99,10 +99,11 @@ fn read_trace(file: &Path) -> Result<Trace, Failure> {
     let cannot = |why: String| {
         Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()))
     };
-    let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
-        _ => cannot(error.to_string()),
-    })?;
+    let text =
+        woodward_model::util::input::read_recording(file).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
+            _ => cannot(error.to_string()),
+        })?;
     let at = |error: trace::ReplayError| cannot(format!("line {}: {}", error.line, error.problem));
     text.parse()
         .map_err(at)

@@ -1,11 +1,12 @@
 //! `woodward simulate`.
 
+use woodward_model::tree::Options;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::daemon::trees::variable;
+
 use super::check::read_tree_with_format;
-use crate::daemon::trees::variable;
-use crate::tools::simulate::{SimulatedFault, resolve_fault_path, run_simulation};
-use crate::tree::Options;
+use crate::simulate::{SimulatedFault, resolve_fault_path, run_simulation};
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -25,7 +26,7 @@ use std::process::ExitCode;
 /// TIME: a time on the virtual clock, such as 90s; 0s affects the first start.
 /// The default is 10 s after the tree has settled.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -41,7 +42,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(simulate(args))
 }
 

@@ -1,12 +1,13 @@
 //! The deviations of generated units, for `woodward help NAME` and the reference.
 
+use woodward_formats::units::Deviation;
+use woodward_formats::units::deviation::Topic;
+use woodward_formats::units::native::plain::losses;
+use woodward_model::tree::keys::{Kind, Proof};
+use woodward_model::util::sort::StableSort;
+
 use super::keys::entries;
 use super::reference::{GENERATED, cell};
-use crate::tree::keys::{Kind, Proof};
-use crate::units::Deviation;
-use crate::units::deviation::Topic;
-use crate::units::native::plain::losses;
-use crate::util::sort::StableSort;
 
 /// The sections for native units, each with its heading and its introduction.
 const TOPICS: [(Topic, &str, &str); 5] = [

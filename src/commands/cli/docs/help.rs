@@ -3,11 +3,11 @@
 //! command's `Args`.
 
 use clap::Command;
+use woodward_model::util::layout;
+use woodward_model::util::report::Code;
 
 use super::guarantees;
 use crate::ui::style::{WIDTH, wrap_indented};
-use crate::util::layout;
-use crate::util::report::Code;
 
 /// The headings of `woodward --help`, each with its commands. The first group is all that one host
 /// needs.

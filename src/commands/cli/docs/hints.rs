@@ -6,9 +6,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::control::resolve;
-use crate::util::report::{Code, Failure};
-use crate::util::values::shell_quote;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::shell_quote;
+use woodward_server::control::resolve;
 
 /// Commands of tools such as `systemctl`, `supervisorctl`, `pm2`, `docker compose` and `svc`, with
 /// their woodward equivalent.
@@ -125,7 +125,7 @@ pub(super) fn for_foreign_command(word: &str) -> Option<&'static str> {
 }
 
 /// Suggests what to type instead of the unknown command `word`. `ours` lists the valid commands.
-pub fn suggest_command(word: &str, ours: &[&str]) -> Option<String> {
+pub(crate) fn suggest_command(word: &str, ours: &[&str]) -> Option<String> {
     let typo =
         || resolve::nearest(word, ours.iter().copied()).map(|near| format!("woodward {near}"));
     let key =
@@ -194,7 +194,7 @@ pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> F
     let name = shlex::try_quote(name).unwrap_or_default();
     match failure.code {
         Code::NoDaemon if extension == "toml" => {
-            failure.hint(crate::os::pacemaker::hint_or(format!("woodward run -d {name}")))
+            failure.hint(woodward_host::os::pacemaker::hint_or(format!("woodward run -d {name}")))
         }
         Code::Usage if extension == "toml" => failure.hint(format!("woodward apply {name}")),
         Code::NoDaemon | Code::Usage => failure

@@ -1,8 +1,9 @@
 //! The Markdown reference of the keys of a tree file. It has what `woodward help KEY` prints.
 
+use woodward_model::util::sort::StableSort;
+
 use super::keys::{Entry, entries};
 use super::reference::{GENERATED, cell, escape};
-use crate::util::sort::StableSort;
 
 /// Returns `docs/reference/keys.md`.
 pub(super) fn page() -> String {

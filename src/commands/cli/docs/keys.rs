@@ -1,15 +1,16 @@
 //! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the
 //! parsers use, a deviation of generated units, or a term of the glossary.
 
+use woodward_host::settings::keys::KEYS as SETTINGS;
+use woodward_model::tree::keys::{self, Apply, Help, Key, Keys, Kind};
+use woodward_model::tree::{describe_foreign_key, suggest_key, why_unnecessary};
+use woodward_model::util::layout::pad;
+use woodward_model::util::report::Failure;
+use woodward_model::util::values;
+use woodward_server::control::resolve;
+
 use super::{deviations, hints};
-use crate::control::resolve;
-use crate::settings::keys::KEYS as SETTINGS;
-use crate::tree::keys::{self, Apply, Help, Key, Keys, Kind};
-use crate::tree::{describe_foreign_key, suggest_key, why_unnecessary};
 use crate::ui::style::{WIDTH, paragraph, wrap_indented};
-use crate::util::layout::pad;
-use crate::util::report::Failure;
-use crate::util::values;
 
 /// The sections of a tree file, each with its name in the help.
 const SECTIONS: [(&str, Keys); 4] = [
@@ -108,7 +109,7 @@ pub(in crate::cli) fn explain(name: &str) -> Option<String> {
 
 /// Returns the glossary's entry for a term, such as `parked`.
 pub(in crate::cli) fn define(term: &str) -> Option<String> {
-    include_str!("../../../../docs/concepts/glossary.md").lines().find_map(|line| {
+    include_str!("../../included/docs/concepts/glossary.md").lines().find_map(|line| {
         let (link, meaning) = line.strip_prefix("| [")?.strip_suffix(" |")?.split_once(" | ")?;
         let (terms, _) = link.split_once("](")?;
         terms
@@ -237,7 +238,7 @@ fn inner_keys(name: &str, keys: Keys) -> String {
 fn setting_page(name: &str) -> Option<String> {
     let setting = SETTINGS.iter().find(|setting| setting.name == name)?;
     let rows = [
-        row("Where", &crate::settings::file_to_edit()),
+        row("Where", &woodward_host::settings::file_to_edit()),
         row("Value", &setting.takes.allowed()),
         row("Default", setting.default),
     ];

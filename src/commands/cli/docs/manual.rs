@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap_mangen::Man;
+use woodward_host::settings::keys::KEYS;
+use woodward_model::util::report::{self, Code, Failure};
 
 use super::{deviations, guarantees, help, key_reference, keys, reference};
-use crate::settings::keys::KEYS;
-use crate::util::report::{self, Code, Failure};
 
 /// Write the manual pages into a directory
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The directory to write to
     directory: PathBuf,
     /// Write the generated pages of the Markdown reference instead
@@ -22,7 +22,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     let cannot = |error: std::io::Error| {
         Failure::new(Code::Failed, format!("cannot write to {}: {error}", args.directory.display()))
     };

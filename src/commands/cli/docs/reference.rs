@@ -2,10 +2,10 @@
 //! tables of settings and metrics.
 
 use clap::{Arg, Command};
+use woodward_host::settings::keys::KEYS;
+use woodward_model::util::sort::StableSort;
 
 use super::{guarantees, help};
-use crate::settings::keys::KEYS;
-use crate::util::sort::StableSort;
 use crate::web::metrics::families;
 
 /// How the settings are found and combined. The manual page has the same text.

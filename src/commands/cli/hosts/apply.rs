@@ -3,16 +3,17 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::hosts::bundle::Bundle;
+use woodward_server::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
+use woodward_server::daemon::trees::{literal_tree_id, variable};
+
 use super::change::{Change, Step};
 use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed};
 use super::{groups, identity, providers, revisions, rollback};
-use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
-use crate::daemon::trees::{literal_tree_id, variable};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let is_undo = site.invocation.has("undo");
@@ -20,7 +21,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     if let Some(source) = source
         && let Err(error) = source.metadata()
     {
-        let why = crate::tree::describe_io_error(&error);
+        let why = woodward_model::tree::describe_io_error(&error);
         return Err(Failure::new(Code::Config, format!("cannot read {}: {why}", source.display()))
             .hint("with -H, FILE is a file or a directory on this machine"));
     }
@@ -206,10 +207,11 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let given = host.rsplit('@').next().unwrap_or(host);
     // The host reports its other names, so they must not lead out of the directory.
     let names = [Some(given), survey.node.as_deref(), Some(&survey.host)].into_iter().flatten();
-    let mut dirs =
-        names.filter(|name| crate::daemon::trees::is_id(name)).map(|name| source.join(name));
+    let mut dirs = names
+        .filter(|name| woodward_server::daemon::trees::is_id(name))
+        .map(|name| source.join(name));
     let Some(dir) = dirs.find(|dir| dir.is_dir()) else { return Ok(Vec::new()) };
-    let mut files = crate::util::input::list(&dir).map_err(|error| {
+    let mut files = woodward_model::util::input::list(&dir).map_err(|error| {
         Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display()))
     })?;
     files.retain(|file| is_toml(file));

@@ -19,26 +19,26 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexS
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::{RwLock, mpsc};
+use woodward_host::record::format::span;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_model::util::values::quantities::duration;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::client::REQUESTER_VARIABLE;
+use woodward_server::control::hosts::Process;
+use woodward_server::control::hosts::bundle::Bundle;
+use woodward_server::control::hosts::deploy::{Deploy, Finished, Outcome};
+use woodward_server::control::hosts::install::Installation;
+use woodward_server::control::hosts::mux::Mux;
+use woodward_server::control::hosts::protocol::{
+    self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert,
+};
+use woodward_server::control::hosts::revert::{Retiring, describe_named_files};
+use woodward_server::control::places::check_listener;
 
 use super::first_deployment::EmptyHost;
 use super::own_waits::OwnWaits;
 use crate::cli::running::apply::FILES_READ;
-use crate::control::api::ApiError;
-use crate::control::client::REQUESTER_VARIABLE;
-use crate::control::hosts::Process;
-use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::deploy::{Deploy, Finished, Outcome};
-use crate::control::hosts::install::Installation;
-use crate::control::hosts::mux::Mux;
-use crate::control::hosts::protocol::{
-    self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert,
-};
-use crate::control::hosts::revert::{Retiring, describe_named_files};
-use crate::control::places::check_listener;
-use crate::record::format::span;
-use crate::util::report::{self, Code, Failure};
-use crate::util::task::{spawn, spawn_blocking};
-use crate::util::values::quantities::duration;
 
 /// How long the services of a first deployment may take to prove themselves, after the unit has
 /// started.
@@ -47,11 +47,11 @@ const UNIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
-pub struct Args {}
+pub(crate) struct Args {}
 
 /// Runs the command until its input ends.
-pub fn run(_: &Args) -> ExitCode {
-    report::end(crate::control::hosts::runtime().and_then(|runtime| {
+pub(crate) fn run(_: &Args) -> ExitCode {
+    report::end(woodward_server::control::hosts::runtime().and_then(|runtime| {
         let served = runtime.block_on(serve());
         // A survey may still be waiting for a daemon that hangs.
         runtime.shutdown_timeout(Duration::from_secs(1));

@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
+use woodward_host::os::own_process::signal_pipe::SignalPipe;
+use woodward_host::record::format::printable;
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::Code;
+use woodward_model::util::task::boxed;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::link::Link;
+use woodward_server::control::hosts::protocol::Request;
 
 use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
-use crate::control::api::ApiError;
-use crate::control::hosts::link::Link;
-use crate::control::hosts::protocol::Request;
-use crate::os::own_process::signal_pipe::SignalPipe;
-use crate::record::format::printable;
 use crate::ui::style::{Colour, Style, width};
-use crate::util::layout::{self, Column};
-use crate::util::report::Code;
-use crate::util::task::boxed;
 
 /// One request to one host.
 pub(super) struct Step {
@@ -330,7 +330,7 @@ async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
 /// Prints to standard output. Errors are ignored, because a full disk must not end a change
 /// halfway.
 pub(super) fn print(text: &str) {
-    let text = crate::util::report::for_stdout(text);
+    let text = woodward_model::util::report::for_stdout(text);
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
 }
 

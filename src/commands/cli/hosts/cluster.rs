@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use woodward_host::record::format::printable;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::hosts::protocol::{Request, Survey};
+
 use super::site::{Running, Site, Surveyed, failure_of};
-use crate::control::hosts::protocol::{Request, Survey};
-use crate::record::format::printable;
 use crate::ui::style::redraw;
-use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_host::record::format::printable;
+use woodward_server::control::hosts::protocol::Revision;
+
 use super::release::Release;
 use super::rollout;
 use super::site::{Site, Surveyed};
-use crate::control::hosts::protocol::Revision;
-use crate::record::format::printable;
 
 /// A sentence about some hosts.
 pub(super) struct Note {

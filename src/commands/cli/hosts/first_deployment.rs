@@ -3,16 +3,17 @@
 
 use std::path::PathBuf;
 
-use crate::control::api::ApiError;
-use crate::control::client::Client;
-use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::install::Installation;
-use crate::control::target::{self, Target};
-use crate::runtime::recovery::boot::tree_files_in;
-use crate::settings;
-use crate::tools::systemd::systemctl::Manager;
-use crate::units::Scope;
-use crate::util::report::Code;
+use woodward_formats::units::Scope;
+use woodward_host::settings;
+use woodward_model::util::report::Code;
+use woodward_runtime::recovery::boot::tree_files_in;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::client::Client;
+use woodward_server::control::hosts::bundle::Bundle;
+use woodward_server::control::hosts::install::Installation;
+use woodward_server::control::target::{self, Target};
+
+use crate::systemd::systemctl::Manager;
 
 const UNIT: &str = "woodward.service";
 

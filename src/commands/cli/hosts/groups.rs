@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use woodward_host::record::analysis::condition::{Condition, RowCondition};
+use woodward_host::record::format::printable;
+use woodward_model::util::report::{Code, print_stderr};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::quantities;
+use woodward_server::cluster::starts::VERDICT_DELAY;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::cluster::condition::ClusterReport;
+use woodward_server::control::cluster::status::Part;
+use woodward_server::control::hosts::protocol::{Group, Request, Survey};
 
 use super::change::Change;
 use super::site::{Running, Site, Surveyed, surveys};
 use crate::cli::deploy::cluster::{judge_start, survival};
-use crate::cluster::starts::VERDICT_DELAY;
-use crate::control::api::ApiError;
-use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::status::Part;
-use crate::control::hosts::protocol::{Group, Request, Survey};
-use crate::record::analysis::condition::{Condition, RowCondition};
-use crate::record::format::printable;
 use crate::ui::page::clause;
-use crate::util::report::{Code, print_stderr};
-use crate::util::sort::CollectMap;
-use crate::util::values::quantities;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a rollout waits for its groups, unless `--timeout` is given.
@@ -278,9 +278,9 @@ fn request_for(site: &Site, words: &[&str]) -> Request {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use woodward_server::cluster::starts::Start;
 
     use super::*;
-    use crate::cluster::starts::Start;
 
     /// Returns the condition of a group that is active on `owner`, as gas01 reports it.
     fn condition(owner: &str, start: Option<Start>, is_overdue: bool) -> Condition {

@@ -7,17 +7,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use woodward_host::os::clock;
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::fnv1a;
+use woodward_server::control::hosts::bundle::Bundle;
+use woodward_server::control::hosts::protocol::{Preview, Revision, Survey};
+use woodward_server::daemon::trees::{is_id, variable};
+
 use super::release::current;
 use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed, surveys};
-use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::protocol::{Preview, Revision, Survey};
-use crate::daemon::trees::{is_id, variable};
-use crate::os::clock;
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input;
-use crate::util::sort::StableSort;
-use crate::util::values::fnv1a;
 
 pub(super) fn time_of(id: &str) -> u64 {
     id.split('-').next().and_then(|time| time.parse().ok()).unwrap_or(0)

@@ -2,11 +2,10 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-
-use crate::control::api::Command;
-use crate::os::clock;
-use crate::record::format::rfc3339;
-use crate::util::values::moments::moment;
+use woodward_host::os::clock;
+use woodward_host::record::format::rfc3339;
+use woodward_model::util::values::moments::moment;
+use woodward_server::control::api::Command;
 
 /// A command with its options and arguments, without the options that belong to `-H`.
 #[derive(Clone)]

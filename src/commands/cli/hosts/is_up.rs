@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use woodward_host::record::analysis::condition::Condition;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::quantities;
+use woodward_server::control::api::{ApiError, Up};
+use woodward_server::control::hosts::link::Link;
+use woodward_server::control::hosts::protocol::{Command, Query, Request, Survey, tree_of};
 
 use super::groups;
 use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
-use crate::control::api::{ApiError, Up};
-use crate::control::hosts::link::Link;
-use crate::control::hosts::protocol::{Command, Query, Request, Survey, tree_of};
-use crate::record::analysis::condition::Condition;
 use crate::ui::page::clause;
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::quantities;
 
 /// The least time between two attempts while a host is unreachable or a failover group runs
 /// nowhere.

@@ -30,11 +30,11 @@ mod waits;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches};
+use woodward_model::util::report::{self, Failure};
+use woodward_model::util::values::quantities;
+use woodward_server::control::hosts::gateway::{Gateway, Mode};
+use woodward_server::control::{client, target};
 
-use crate::control::hosts::gateway::{Gateway, Mode};
-use crate::control::{client, target};
-use crate::util::report::{self, Failure};
-use crate::util::values::quantities;
 use invocation::Invocation;
 use site::Site;
 
@@ -155,7 +155,7 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
 fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
     let site = Site::new(invocation, matches)?;
     let name = site.invocation.command.as_str();
-    let runtime = crate::control::hosts::runtime()?;
+    let runtime = woodward_server::control::hosts::runtime()?;
 
     if CONSOLES.contains(&name) || SESSIONS.contains(&name) {
         let mode = if CONSOLES.contains(&name) { Mode::Renamed } else { Mode::Raw };

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use woodward_host::record::Line;
+use woodward_host::record::analysis::incidents::{DEFAULT_COUNT, Incidents};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::format::{printable, span};
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::spawn;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::protocol::Request;
 
 use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
 use crate::cli::inspect::{events, logs};
-use crate::control::api::ApiError;
-use crate::control::hosts::protocol::Request;
-use crate::record::Line;
-use crate::record::analysis::incidents::{DEFAULT_COUNT, Incidents};
-use crate::record::events::fact::FactLine;
-use crate::record::format::{printable, span};
 use crate::ui::incidents;
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
-use crate::util::task::spawn;
 
 /// With `--follow`, the lines that arrive within this time are sorted together.
 const BATCH_TIME: Duration = Duration::from_millis(100);

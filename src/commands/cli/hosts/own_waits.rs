@@ -5,12 +5,12 @@
 //! the files.
 
 use tokio::sync::mpsc;
+use woodward_model::util::report::Code;
+use woodward_server::control::api::{ApiError, requests};
+use woodward_server::control::client::call;
+use woodward_server::control::hosts::protocol::{Output, Request};
 
-use crate::control::api::{ApiError, requests};
-use crate::control::client::call;
-use crate::control::hosts::protocol::{Output, Request};
-use crate::tools::operations::own_wait::OwnWait;
-use crate::util::report::Code;
+use crate::operations::own_wait::OwnWait;
 
 /// The waits that one command has reported on its standard error.
 pub(super) struct OwnWaits {

@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
+use woodward_host::record::analysis::condition::Condition;
+use woodward_host::record::format::{is_within, parent};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_server::control::api::{ApiError, Command};
+use woodward_server::control::hosts::order::{Levels, Unit};
+use woodward_server::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 
 use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
 use crate::cli::deploy::cluster::confirm_shutdown;
-use crate::control::api::{ApiError, Command};
-use crate::control::hosts::order::{Levels, Unit};
-use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
-use crate::record::analysis::condition::Condition;
-use crate::record::format::{is_within, parent};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::{CollectMap, StableSort};
 
 /// The plan names at most this many paths of a step.
 const MAX_NAMED: usize = 4;

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value;
+use woodward_host::record::format::parent;
+use woodward_model::util::report::{Code, print_stderr};
+use woodward_model::util::values::list_first;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::protocol::{Survey, tree_of};
 
 use super::change::Change;
 use super::site::Surveyed;
-use crate::control::api::ApiError;
-use crate::control::hosts::protocol::{Survey, tree_of};
-use crate::record::format::parent;
-use crate::util::report::{Code, print_stderr};
-use crate::util::values::list_first;
 
 /// A message names at most this many dependents.
 const MAX_NAMED: usize = 4;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use woodward_host::record::format::printable;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::protocol::{Query, Request};
 
 use super::drift;
 use super::output::{self, Response};
 use super::site::{Running, Site, Surveyed, concurrently, exit_code};
-use crate::control::api::ApiError;
-use crate::control::hosts::protocol::{Query, Request};
-use crate::record::format::printable;
-use crate::util::report::{self, Code, Failure};
 
 /// Runs `revisions`.
 pub(super) async fn list(site: &Site) -> Result<Code, Failure> {

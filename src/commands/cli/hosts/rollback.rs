@@ -2,6 +2,11 @@
 //! named revision.
 
 use nix::sys::signal::Signal;
+use woodward_host::record::format::printable;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::shell_quote;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::protocol::{Preview, Request, Revert, Revision};
 
 use super::change::{Change, Step, print};
 use super::invocation::Invocation;
@@ -9,11 +14,6 @@ use super::release::{Release, RollbackAction, current, rollback_target};
 use super::rollout::{self, PlannedStep};
 use super::site::{Site, Surveyed, surveys};
 use super::{drift, revisions};
-use crate::control::api::ApiError;
-use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
-use crate::record::format::printable;
-use crate::util::report::{Code, Failure};
-use crate::util::values::shell_quote;
 
 /// The action for each tree, with the index of its host.
 type Actions = Vec<(usize, String, RollbackAction)>;

@@ -7,12 +7,13 @@
 //! `identity` derives the ID, `release` finds the hosts that have a release and their way back, and
 //! `control/hosts/revert.rs` restores the files.
 
+use woodward_server::control::hosts::order::{Levels, Target, rollout_stages};
+use woodward_server::control::hosts::protocol::{Preview, Query, Request, Revision, Survey};
+
 use super::change::{Change, Step, print_output};
 use super::identity::time_of;
 use super::revisions::tree;
 use super::site::{Running, Site, Surveyed, concurrently, surveys};
-use crate::control::hosts::order::{Levels, Target, rollout_stages};
-use crate::control::hosts::protocol::{Preview, Query, Request, Revision, Survey};
 
 /// Why the other hosts are skipped after a failed check.
 pub(super) const CHECK_FAILED: &str =

@@ -9,23 +9,23 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::io::{BufReader, DuplexStream};
 use tokio::sync::Semaphore;
+use woodward_host::record::format::printable;
+use woodward_host::settings::hosts::{Groups, check_host_name};
+use woodward_host::settings::{self, Sources};
+use woodward_model::tree::Options;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::spawn;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::link::{Link, Transport};
+use woodward_server::control::hosts::names::{self, is_node};
+use woodward_server::control::hosts::protocol::{
+    self, Command, Group, Match, Output, Query, Request, Survey,
+};
+use woodward_server::daemon::trees::cannot_read_settings;
 
 use super::invocation::Invocation;
 use crate::cli::control::selection::is_pattern;
-use crate::control::api::ApiError;
-use crate::control::hosts::link::{Link, Transport};
-use crate::control::hosts::names::{self, is_node};
-use crate::control::hosts::protocol::{
-    self, Command, Group, Match, Output, Query, Request, Survey,
-};
-use crate::daemon::trees::cannot_read_settings;
-use crate::record::format::printable;
-use crate::settings::hosts::{Groups, check_host_name};
-use crate::settings::{self, Sources};
-use crate::tree::Options;
 use crate::ui::style::Style;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::spawn;
 
 /// A command and the hosts that it was given.
 pub(super) struct Site {
@@ -76,7 +76,7 @@ impl Site {
 
         Ok(Site {
             invocation,
-            selection: crate::util::values::shell_quote(&[selectors.join(",")]),
+            selection: woodward_model::util::values::shell_quote(&[selectors.join(",")]),
             is_single: hosts.len() == 1 && hosts == selectors,
             hosts,
             transport: Transport::new(

@@ -4,22 +4,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use woodward_host::record::analysis::condition::{Condition, RowCondition};
+use woodward_host::record::format::{is_within, printable};
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::pluralize;
+use woodward_server::control::hosts::link::longer_delay;
+use woodward_server::control::hosts::protocol::Query;
 
 use super::site::{Site, Surveyed, exit_code, hint_for};
 use super::{drift, output, waits};
-use crate::control::hosts::link::longer_delay;
-use crate::control::hosts::protocol::Query;
-use crate::record::analysis::condition::{Condition, RowCondition};
-use crate::record::format::{is_within, printable};
 use crate::ui::page::{colour, columns};
 use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Colour, Style, redraw};
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
-use crate::util::values::pluralize;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 

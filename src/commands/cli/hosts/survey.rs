@@ -7,27 +7,27 @@ use std::sync::Mutex;
 
 use serde::Deserialize;
 use serde_json::Value;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Count, Report, RowCondition, Status};
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::format::is_within;
+use woodward_host::record::view::Kind;
+use woodward_model::tree::Options;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_server::control::api::{ApiError, requests};
+use woodward_server::control::client::{Client, IntoRoute};
+use woodward_server::control::cluster::condition::Failsafe;
+use woodward_server::control::hosts::preview;
+use woodward_server::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
+use woodward_server::control::offline::{self, LastKnown};
+use woodward_server::control::places::Host;
+use woodward_server::control::target::{self, Target, invalid_response};
 
 use super::first_deployment::EmptyHost;
 use crate::cli::control::selection::{LocateError, Selection};
-use crate::control::api::{ApiError, requests};
-use crate::control::client::{Client, IntoRoute};
-use crate::control::cluster::condition::Failsafe;
-use crate::control::hosts::preview;
-use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
-use crate::control::offline::{self, LastKnown};
-use crate::control::places::Host;
-use crate::control::target::{self, Target, invalid_response};
-use crate::os::clock;
-use crate::record::analysis::condition::{Condition, Count, Report, RowCondition, Status};
-use crate::record::analysis::problems::ProblemList;
-use crate::record::format::is_within;
-use crate::record::view::Kind;
-use crate::tools::systemd::installed::server::UnitServer;
-use crate::tree::Options;
+use crate::systemd::installed::server::UnitServer;
 use crate::ui::page::clause;
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
 
 /// The server for the native units of this host. `top` and `web` connect to it after a survey.
 static UNITS: Mutex<Option<UnitServer>> = Mutex::new(None);

@@ -1,13 +1,13 @@
 //! `waits -H`: lists the waiting operations of several hosts, or ends one of them.
 
 use serde_json::{Value, json};
+use woodward_host::record::format::printable;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::hosts::protocol::Request;
 
 use super::site::{self, Running, Site, Surveyed, exit_code, failure_of, prefixed};
-use crate::control::hosts::protocol::Request;
-use crate::record::format::printable;
-use crate::record::waits::OpenWait;
 use crate::ui::waits::describe;
-use crate::util::report::{self, Code, Failure};
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let hosts = site.survey(&site.query(&[])).await?;

@@ -3,17 +3,18 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::availability::{Asked, Availability, availability_in};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline;
+use woodward_server::control::target::{Target, invalid_response, query_each, warn_if_silent};
+
 use super::events;
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline;
-use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
-use crate::os::clock;
-use crate::record::analysis::availability::{Asked, Availability, availability_in};
 use crate::ui::availability::pages;
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
 
 /// Show uptime, outages and their causes
 ///
@@ -41,7 +42,7 @@ use crate::util::report::{self, Code, Failure};
 /// than 10 s, the command exits with 75 while the daemon keeps reading, so run it
 /// again. Without a daemon, each report loads the whole history into memory.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// A service or supervisor [default: all trees]
     path: Option<String>,
     /// Start at this time: 7d (ago), 03:12 or 03:12:40
@@ -58,7 +59,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(show(&args))
 }
 

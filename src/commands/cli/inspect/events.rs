@@ -5,28 +5,29 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::steady::steady;
+use woodward_host::record::events::{history, history_tail, other_histories};
+use woodward_host::record::format;
+use woodward_host::record::log_search::filter::{self, Filter};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::compact;
+use woodward_server::control::api::{Dropped, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline::{self, LastKnown};
+use woodward_server::control::places::Kept;
+use woodward_server::control::target::{Target, invalid_response, query_each};
+
 use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use super::successor::{Followed, connection_closed};
-use crate::control::api::{Dropped, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline::{self, LastKnown};
-use crate::control::places::Kept;
-use crate::control::target::{Target, invalid_response, query_each};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::steady::steady;
-use crate::record::events::{history, history_tail, other_histories};
-use crate::record::format;
-use crate::record::log_search::filter::{self, Filter};
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::compact;
 
 /// Show the event log
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
     #[arg(value_name = "PATH")]
@@ -54,7 +55,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(events(&args).map(|()| Code::Done))
 }
 
@@ -375,8 +376,10 @@ mod tests {
             seq,
             ..FactLine::note(at, 1, path, 1, "ended", String::new())
         };
-        let set =
-            FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
+        let set = FactLine {
+            seq: 3,
+            ..woodward_host::record::steady::clock_set(NOW, NOW.cast_signed() - 5000)
+        };
         let history = vec![fact(1, 1000, "t/a"), fact(2, 4000, "t/b"), set];
         let more = vec![fact(1, 1000, "t/a"), fact(4, NOW + 1000, "t/a")];
         let found = merged(history, more, &["t/a".to_owned()]);

@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::logs::paths::{ResolvedScope, Scope};
-use crate::control::api::requests;
-use crate::control::offline;
-use crate::control::target::{self, Target, invalid_response, query_each};
-use crate::os::clock;
-use crate::record::analysis::incidents::{
+use woodward_host::os::clock;
+use woodward_host::record::analysis::incidents::{
     self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query,
 };
-use crate::record::log_search::filter::{parse_time, parse_until};
+use woodward_host::record::log_search::filter::{parse_time, parse_until};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::offline;
+use woodward_server::control::target::{self, Target, invalid_response, query_each};
+
+use super::logs::paths::{ResolvedScope, Scope};
 use crate::ui::incidents::page;
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
 
 /// List recent failures, their consequences and operators' commands
 ///
@@ -22,7 +23,7 @@ use crate::util::report::{self, Code, Failure};
 /// loop is one entry. Failures from before the time range are listed if they are
 /// still open.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
     #[arg(value_name = "PATH")]
@@ -48,7 +49,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(list(&args))
 }
 

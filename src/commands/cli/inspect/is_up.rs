@@ -3,11 +3,12 @@
 #[cfg(feature = "full")]
 mod units;
 
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::target::Target;
+
 use crate::cli::deploy::cluster::refuse_on_standby;
-use crate::control::target::Target;
-use crate::runtime::verdict::Proof;
-use crate::tools::operations::is_up::{UpCheck, Wait, gave_up_failure};
-use crate::util::report::{self, Code, Failure};
+use crate::operations::is_up::{UpCheck, Wait, gave_up_failure};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use std::time::Duration;
 ///
 /// A failed run of a scheduled job does not change the exit code.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: all]
     #[arg(value_name = "PATH")]
     pub(in crate::cli) paths: Vec<String>,
     /// Wait up to this long for the daemon and the services, e.g. 30s
-    #[arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration)]
+    #[arg(long, value_name = "TIME", value_parser = woodward_model::util::values::quantities::duration)]
     pub(in crate::cli) wait: Option<Duration>,
     /// Print what is not up as a JSON object
     #[arg(long)]
@@ -34,7 +35,7 @@ pub struct Args {
 }
 
 /// Waits until everything is up, the time is over, or waiting is pointless.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     #[cfg(feature = "full")]
     let found = units::check(&args);
     #[cfg(not(feature = "full"))]

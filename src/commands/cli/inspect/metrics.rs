@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::control::client::Client;
-use crate::control::offline;
-use crate::control::target::{self, Target, warn_about_silent};
-use crate::record::format::is_within;
-use crate::tools::systemd::installed::server::UnitServer;
-use crate::util::report::{self, Code, Failure};
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::client::Client;
+use woodward_server::control::offline;
+use woodward_server::control::target::{self, Target, warn_about_silent};
+
+use crate::systemd::installed::server::UnitServer;
 use crate::web::metrics::{self, Format, Told};
 
 /// Print the metrics of all trees for Prometheus
@@ -21,7 +22,7 @@ use crate::web::metrics::{self, Format, Told};
 /// `status` lists it. If no daemon runs at all, the command prints those and
 /// exits with 69.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The text format; use prometheus for a textfile collector or a Pushgateway
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -33,7 +34,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(print(&args))
 }
 

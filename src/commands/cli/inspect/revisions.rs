@@ -4,24 +4,25 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::control::api::{ChangedCode, RevisionEntry, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::{self, Target, warn_if_silent};
-use crate::os::clock;
-use crate::record::format::{self, printable};
-use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::stored_revisions;
+use woodward_host::os::clock;
+use woodward_host::record::format::{self, printable};
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::changes::machine::Stage;
+use woodward_runtime::changes::stored_revisions;
+use woodward_server::control::api::{ChangedCode, RevisionEntry, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::{self, Target, warn_if_silent};
+
 use crate::ui::page::columns;
 use crate::ui::style::{Style, wrap};
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure};
 
 /// A longer result is shortened in the table.
 const RESULT_WIDTH: usize = 32;
 
 /// List the revisions of a tree: what changed, who changed it, and the result
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The tree [default: all running trees]
     #[arg(value_name = "TREE")]
     pub(in crate::cli) tree: Option<String>,
@@ -39,7 +40,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(show(&args))
 }
 

@@ -9,30 +9,31 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Report};
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::format::{is_within, printable};
+use woodward_host::record::waits::OpenWait;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::durations::compact;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline::{self, LastKnown, MAX_TREE_AGE};
+use woodward_server::control::target::{self, Target};
+
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
-use crate::control::target::{self, Target};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::{Condition, Report};
-use crate::record::analysis::problems::ProblemList;
-use crate::record::events::fact::FactLine;
-use crate::record::format::{is_within, printable};
-use crate::record::waits::OpenWait;
 use crate::ui::page::{Page, clause, columns, page};
 use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Style, redraw, wrap};
 use crate::ui::{detail, waits};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::durations::compact;
 
 /// Show the condition of all services, or the named ones in detail
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
     #[arg(value_name = "PATH")]
@@ -54,7 +55,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     if !args.watch {
         return report::end(show(&args).and_then(|shown| {
             report::print(&shown.content.into_text()?);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::daemon::existing::keeper_of;
-use crate::os::{self, clock};
-use crate::util::report::{Code, Failure};
+use woodward_host::os::{self, clock};
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::daemon::existing::keeper_of;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

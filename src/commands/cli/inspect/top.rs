@@ -1,8 +1,9 @@
 //! `woodward top`.
 
-use crate::control::target::Target;
+use woodward_model::util::report;
+use woodward_server::control::target::Target;
+
 use crate::ui::top::top;
-use crate::util::report;
 use std::process::ExitCode;
 
 /// Monitor and control services interactively
@@ -11,12 +12,12 @@ use std::process::ExitCode;
 /// shows the tree, F6 or P M N sorts, and space folds. Enter explains a service,
 /// s starts it, x stops it and r restarts it. F10 or q quits.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
 }
 
 /// Runs the command until the user quits.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(top(&args.target))
 }

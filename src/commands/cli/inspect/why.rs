@@ -3,28 +3,29 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Report};
+use woodward_host::record::analysis::problems::{ProblemList, Severity};
+use woodward_host::record::analysis::why::{Known, Why, explain};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::steady::steady;
+use woodward_host::record::format;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::durations::compact;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline;
+use woodward_server::control::target::{Target, query_each, warn_if_silent};
+
 use crate::cli::deploy::cluster;
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline;
-use crate::control::target::{Target, query_each, warn_if_silent};
-use crate::os::clock;
-use crate::record::analysis::condition::{Condition, Report};
-use crate::record::analysis::problems::{ProblemList, Severity};
-use crate::record::analysis::why::{Known, Why, explain};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::steady::steady;
-use crate::record::format;
-use crate::record::state::ChildState;
-use crate::record::view::{Kind, State};
 use crate::ui::svg;
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::durations::compact;
 
 /// Explain why a service is in its state and what happens next
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: the
     /// most urgent problem, or else the latest incident]
     #[arg(value_name = "PATH")]
@@ -43,7 +44,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(match args.paths.as_slice() {
         [] | [_] => {
             why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why))
@@ -357,13 +358,17 @@ fn rows_under_hold(last: &offline::LastKnown, path: &str) -> Option<Vec<ChildSta
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::view::Row;
+
     use super::*;
-    use crate::record::view::Row;
 
     #[test]
     fn without_a_path_the_most_urgent_child_is_explained() {
-        let row =
-            |path: &str, state| Row { state, restarts: 1, ..crate::record::view::blank(path) };
+        let row = |path: &str, state| Row {
+            state,
+            restarts: 1,
+            ..woodward_host::record::view::blank(path)
+        };
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
         let about = |rows: &[Row], facts: &[FactLine]| {

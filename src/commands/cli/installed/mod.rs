@@ -5,16 +5,17 @@ mod redirect;
 
 use std::path::Path;
 
+use woodward_formats::units::Scope;
+use woodward_host::record::format::is_within;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::systemd::properties::ActiveState;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::{self, Target};
+use woodward_server::control::{offline, resolve};
+
 use super::control::selection::{is_pattern, matching};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::{self, Target};
-use crate::control::{offline, resolve};
-use crate::plan::ChildPath;
-use crate::record::format::is_within;
-use crate::runtime::systemd::properties::ActiveState;
-use crate::tools::systemd::installed::Installed;
-use crate::units::Scope;
-use crate::util::report::{Code, Failure};
+use crate::systemd::installed::Installed;
 pub(super) use redirect::refuse_command;
 
 /// The paths of a command, of which at least one is in an installed tree.

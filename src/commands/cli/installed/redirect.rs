@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 
 use clap::ArgMatches;
+use woodward_formats::units::Scope;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_server::control::target::Target;
+use woodward_server::daemon::trees::literal_tree_id;
 
 use super::{Division, Selected, quoted};
-use crate::control::target::Target;
-use crate::daemon::trees::literal_tree_id;
-use crate::tools::systemd::installed::Installed;
-use crate::units::Scope;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::systemd::installed::Installed;
 
 /// The commands that also work from the history of a tree that is not running.
 const REPORTS: [&str; 5] = ["why", "events", "incidents", "availability", "revisions"];

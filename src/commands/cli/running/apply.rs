@@ -4,18 +4,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_model::tree::syntax::head::follow_pointer;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::Step;
+use woodward_server::control::api::requests::{Apply, ChangeTerms, Operation, Requester};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline;
+use woodward_server::control::target::Target;
+use woodward_server::daemon::existing::keeper_of;
+use woodward_server::daemon::trees::{absolute, literal_tree_id, through_links, variable};
+
 pub(in crate::cli) use super::follow::{FILES_READ, Output, pending_changes, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::api::Step;
-use crate::control::api::requests::{Apply, ChangeTerms, Operation, Requester};
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline;
-use crate::control::target::Target;
-use crate::daemon::existing::keeper_of;
-use crate::daemon::trees::{absolute, literal_tree_id, through_links, variable};
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tree::syntax::head::follow_pointer;
-use crate::util::report::{self, Code, Failure};
+use crate::operations::wait::{Timeout, WaitMonitor};
 
 /// Apply an edited or new tree file, restarting only what changed
 ///
@@ -23,7 +24,7 @@ use crate::util::report::{self, Code, Failure};
 /// variables given so far. An invalid file changes nothing. A service that fails
 /// to start is parked, and the rest of the tree keeps running.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree file, or with --undo a tree [default: all running trees]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -92,7 +93,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(apply(&args))
 }
 
@@ -196,7 +197,7 @@ fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
     Failure::usage(format!(
         "cannot apply {file}: no tree {id} runs here, and several daemons could take it"
     ))
-    .hint(crate::os::pacemaker::hint_or(format!(
+    .hint(woodward_host::os::pacemaker::hint_or(format!(
         "start it with woodward run {file}, or choose a daemon with --socket: {}",
         sockets.join(", ")
     )))

@@ -9,19 +9,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use woodward_engine::spec;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::format::parent;
+use woodward_host::record::state::{Cause, ChildState, Wanted};
+use woodward_host::record::view::{Kind, State};
 use woodward_keeper::Config;
 use woodward_keeper::init::{self, Command, Reach};
-
-use crate::control::client::Client;
-use crate::daemon::trees::{Trees, plans};
-use crate::plan::Plan;
-use crate::record::analysis::condition::Report;
-use crate::record::format::parent;
-use crate::record::state::{Cause, ChildState, Wanted};
-use crate::record::view::{Kind, State};
-use crate::runtime::verdict::waiting::{describe, is_in_transition};
-use crate::util::report::{Code, Failure};
-use crate::util::values::quantities;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::quantities;
+use woodward_runtime::verdict::waiting::{describe, is_in_transition};
+use woodward_server::control::client::Client;
+use woodward_server::daemon::trees::{Trees, plans};
 
 /// The time between two checks of whether the trees have started.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -3,25 +3,26 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use woodward_host::settings::boot;
+use woodward_model::tree::syntax::head::{DISABLED, follow_pointer, is_disabled, name_of};
+use woodward_model::util::input;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+
 use super::enable::boot_directory;
-use crate::settings::boot;
-use crate::tools::systemd::boot_unit::{self, BootUnit, cannot_write, remove};
-use crate::tree::syntax::head::{DISABLED, follow_pointer, is_disabled, name_of};
-use crate::util::input;
-use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::systemd::boot_unit::{self, BootUnit, cannot_write, remove};
 
 /// Keep a tree from starting at boot, without stopping it
 ///
 /// To keep a single service down, use `woodward stop --save PATH`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The ID of the tree, or its file
     #[arg(value_name = "TREE")]
     tree: PathBuf,
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     report::end(disable(&args.tree).map(|()| Code::Done))
 }
 

@@ -4,28 +4,29 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::{self, Target};
-use crate::daemon::trees::{
+use woodward_host::os::procfs;
+use woodward_host::record::format::printable;
+use woodward_host::record::is_journal_unreadable;
+use woodward_host::settings::boot::{self, Environment};
+use woodward_model::plan::programs::{self, DEFAULT_PATH};
+use woodward_model::plan::{Output, Passes, Plan};
+use woodward_model::safe_path;
+use woodward_model::tree::syntax::head;
+use woodward_model::tree::{self, Options};
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::{encoding, shell_quote};
+use woodward_runtime::saved;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::{self, Target};
+use woodward_server::daemon::trees::{
     absolute, cannot_read_settings, linked_directory, through_links, variable,
 };
-use crate::os::procfs;
-use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::plan::{Output, Passes, Plan};
-use crate::record::format::printable;
-use crate::record::is_journal_unreadable;
-use crate::runtime::saved;
-use crate::safe_path;
-use crate::settings::boot::{self, Environment};
-use crate::tools::systemd::boot_unit::{self, BootUnit};
-use crate::tree::syntax::head;
-use crate::tree::{self, Options};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input;
-use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
-use crate::util::values::{encoding, shell_quote};
+
+use crate::systemd::boot_unit::{self, BootUnit};
 
 /// Start a tree at boot, without starting or stopping anything now
 ///
@@ -34,7 +35,7 @@ use crate::util::values::{encoding, shell_quote};
 /// keeps the --var values of the running tree, PATH, and the environment
 /// variables that the tree refers to. Repeat the command if they change.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -46,12 +47,12 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     report::end(enable(args).map(|()| Code::Done))
 }
 
 pub(super) fn boot_directory() -> Result<PathBuf, Failure> {
-    crate::settings::load(&[]).map_err(cannot_read_settings)?;
+    woodward_host::settings::load(&[]).map_err(cannot_read_settings)?;
     boot::directory()
         .ok_or_else(|| Failure::new(Code::Failed, "cannot find your trees: HOME is not set"))
 }
@@ -63,7 +64,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
         Some(id) => id,
         None => load(&file, &file, &options)?.tree.id.to_string(),
     };
-    crate::tools::systemd::claim::Claims::read().take(&id, false)?;
+    crate::systemd::claim::Claims::read().take(&id, false)?;
     let entry = choose_entry(&file, &id)?;
     let unit = BootUnit::of(&entry);
     if let Some(unit) = &unit
@@ -229,7 +230,7 @@ fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
     if arguments.is_empty() || arguments.iter().any(|argument| argument == "--notified") {
         return None;
     }
-    Some((crate::os::environment_of(pid), procfs::of(pid).link("cwd")?))
+    Some((woodward_host::os::environment_of(pid), procfs::of(pid).link("cwd")?))
 }
 
 /// Returns a daemon's working directory with the symbolic links through which its shell has entered

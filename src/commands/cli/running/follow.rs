@@ -3,29 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{Marks, Notice};
+use woodward_host::record::format::printable;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::diff::Effect;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::secrets::HIDDEN;
+use woodward_model::util::values::list_first;
+use woodward_runtime::apply::{PathForecast, Waits, What};
+use woodward_runtime::plans::values::ChangedValue;
+use woodward_runtime::verdict::waiting::describe;
+use woodward_server::control::api::requests::Operation;
+use woodward_server::control::api::{Forecast, Step, requests};
+use woodward_server::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
+
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
-use crate::control::api::requests::Operation;
-use crate::control::api::{Forecast, Step, requests};
-use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::plan::diff::Effect;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{Marks, Notice};
-use crate::record::format::printable;
-use crate::record::state::ChildState;
-use crate::record::view::{Kind, State};
-use crate::runtime::apply::{PathForecast, Waits, What};
-use crate::runtime::plans::values::ChangedValue;
-use crate::runtime::verdict::waiting::describe;
-use crate::tools::operations::own_wait;
-use crate::tools::operations::wait::WaitMonitor;
+use crate::operations::own_wait;
+use crate::operations::wait::WaitMonitor;
 use crate::ui::progress::{Activity, ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
-use crate::util::report::{self, Code, Failure};
-use crate::util::secrets::HIDDEN;
-use crate::util::values::list_first;
 
 /// A line names at most this many changed keys, or services that are not up.
 const MAX_NAMED: usize = 3;
@@ -645,9 +646,10 @@ fn reason(path: &PathForecast) -> String {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::plan::diff::Change;
+    use woodward_runtime::apply::Changed;
+
     use super::*;
-    use crate::plan::diff::Change;
-    use crate::runtime::apply::Changed;
 
     fn path(path: &str, what: What, with: Option<&str>, keys: &[(&str, Effect)]) -> PathForecast {
         let changed = keys.iter().map(|(key, effect)| Changed {

@@ -3,17 +3,18 @@
 use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;
 
+use woodward_host::record::events::typed::Notice;
+use woodward_host::record::format::printable;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::changes::Environment;
+use woodward_server::control::api::Step;
+use woodward_server::control::api::requests::{ChangeTerms, Operation, Requester, Rollback};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target::Target;
+
 use super::follow::{Output, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::api::Step;
-use crate::control::api::requests::{ChangeTerms, Operation, Requester, Rollback};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target::Target;
-use crate::record::events::typed::Notice;
-use crate::record::format::printable;
-use crate::runtime::changes::Environment;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::util::report::{self, Code, Failure};
+use crate::operations::wait::{Timeout, WaitMonitor};
 
 /// Return a tree to an earlier revision
 ///
@@ -22,7 +23,7 @@ use crate::util::report::{self, Code, Failure};
 /// `apply_first` step. Repeating the command does not go back further.
 /// With -H, it undoes the last rollout, and restores the files on disk too.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The tree [default: the only running tree]
     #[arg(value_name = "TREE")]
     pub(in crate::cli) tree: Option<String>,
@@ -88,7 +89,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(roll_back(&args))
 }
 

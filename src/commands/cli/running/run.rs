@@ -14,31 +14,33 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::command;
-use crate::control::client::Client;
-use crate::control::places::{Host, Places, link_socket};
-use crate::control::{BindError, bind::check_available};
-use crate::daemon::existing::{
+use woodward_host::os::{self, procfs};
+use woodward_host::record::destinations::console::json_message;
+use woodward_host::settings::{self, Flag, Format, Settings};
+use woodward_model::tree::Options;
+use woodward_model::tree::syntax::head;
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
+use woodward_runtime::recovery::applied::Applied;
+use woodward_server::control::BindError;
+use woodward_server::control::bind::check_available;
+use woodward_server::control::client::Client;
+use woodward_server::control::places::{Host, Places, link_socket};
+use woodward_server::daemon::existing::{
     announce_other_trees, forget_killed_container, is_in_unit, keeper_of, own_unit,
     reject_copied_state,
 };
 #[cfg(feature = "full")]
-use crate::daemon::trees::cannot_read_settings;
-use crate::daemon::trees::{
+use woodward_server::daemon::trees::cannot_read_settings;
+use woodward_server::daemon::trees::{
     Trees, absolute, cannot_run_with_settings, options, plans, through_links,
 };
-use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id, variable};
-use crate::daemon::{left_out, lost_state};
-use crate::os::{self, procfs};
-use crate::record::destinations::console::json_message;
-use crate::runtime::recovery::applied::Applied;
-use crate::settings::{self, Flag, Format, Settings};
+use woodward_server::daemon::trees::{installed_tree_files, is_id, literal_tree_id, variable};
+use woodward_server::daemon::{left_out, lost_state};
+
+use super::command;
 #[cfg(feature = "full")]
-use crate::tools::systemd::claim::Claims;
-use crate::tree::Options;
-use crate::tree::syntax::head;
-use crate::util::input;
-use crate::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
+use crate::systemd::claim::Claims;
 
 /// Start trees and supervise their services
 #[derive(clap::Args)]
@@ -46,7 +48,7 @@ use crate::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
     feature = "full",
     command(after_help = "Run `woodward settings` to list the keys for --set and their values.")
 )]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pub(in crate::cli) trees: Trees,
     /// Listen on this socket [default: $WOODWARD_SOCKET]
@@ -64,7 +66,7 @@ pub struct Args {
     pub(in crate::cli) detach: bool,
     /// With -d: stop waiting after this time and exit with 75
     #[cfg(feature = "full")]
-    #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::util::values::quantities::duration)]
+    #[arg(long, value_name = "TIME", requires = "detach", value_parser = woodward_model::util::values::quantities::duration)]
     pub(in crate::cli) timeout: Option<Duration>,
     #[command(flatten)]
     pub(in crate::cli) command: command::Args,
@@ -88,7 +90,7 @@ impl Args {
 }
 
 /// Runs the command.
-pub fn run(mut args: Args) -> ExitCode {
+pub(crate) fn run(mut args: Args) -> ExitCode {
     if let Some(option) = args.command.option_without_command() {
         return Failure::usage(format!(
             "cannot read the command line: {option} is only valid together with -- COMMAND"
@@ -102,7 +104,7 @@ pub fn run(mut args: Args) -> ExitCode {
     #[cfg(feature = "full")]
     let detached = args.detach;
     #[cfg(feature = "full")]
-    let timeout = crate::tools::operations::wait::Timeout { timeout: args.timeout };
+    let timeout = crate::operations::wait::Timeout { timeout: args.timeout };
     let prepared = prepare(&mut args);
     #[cfg(feature = "full")]
     let prepared = prepared
@@ -114,14 +116,14 @@ pub fn run(mut args: Args) -> ExitCode {
     #[cfg(feature = "full")]
     if detached {
         let check = || {
-            use crate::daemon::surroundings::{unenforced_limits, unordered_shutdown};
+            use woodward_server::daemon::surroundings::{unenforced_limits, unordered_shutdown};
 
             let (plans, mut warnings) = crate::cli::develop::check::plans_and_warnings(&args.trees);
             warnings
                 .extend(unenforced_limits(&plans).into_iter().chain(unordered_shutdown(&plans)));
             (plans, warnings)
         };
-        match crate::tools::operations::detach::fork_and_wait(&places, &timeout, check) {
+        match crate::operations::detach::fork_and_wait(&places, &timeout, check) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
             Err(failure) => return end(Err(failure)),

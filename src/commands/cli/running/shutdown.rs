@@ -1,16 +1,17 @@
 //! `woodward shutdown`: chooses the daemons to shut down.
 
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_runtime::systemd::own_unit::Unit;
+use woodward_server::control::api::Step;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::offline;
+use woodward_server::control::resolve::listed;
+use woodward_server::control::target::Target;
+
 use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
-use crate::control::api::Step;
-use crate::control::client::{Client, Endpoint};
-use crate::control::offline;
-use crate::control::resolve::listed;
-use crate::control::target::Target;
-use crate::record::format::is_within;
-use crate::runtime::systemd::own_unit::Unit;
-use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::util::report::{self, Code, Failure};
+use crate::operations::shutdown::{Request, shut_down_with_progress};
+use crate::operations::wait::{Timeout, WaitMonitor};
 use std::process::ExitCode;
 
 /// Stop all services in order, then stop woodward itself
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 /// started again or the host reboots. To stop services and leave woodward
 /// running, use `woodward stop PATH`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Shut down the woodward that runs these trees and no others [default: the only one]
     #[arg(value_name = "TREE")]
     trees: Vec<String>,
@@ -45,7 +46,7 @@ pub struct Args {
 }
 
 /// Runs the command. The selected daemons are shut down one after the other.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(shut_down(&args).map(|()| Code::Done))
 }
 

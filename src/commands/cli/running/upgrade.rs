@@ -5,19 +5,20 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_host::os::{clock, procfs};
+use woodward_host::record::events::typed::Notice;
+use woodward_host::record::format::printable;
+use woodward_model::plan::accounts;
+use woodward_model::util::report::{Code, Failure, end, print, print_stderr};
+use woodward_model::util::values::shell_quote;
+use woodward_model::util::version::describe;
+use woodward_server::control::api::{Daemon, requests};
+use woodward_server::control::client::{Client, Endpoint, IntoRoute, replaceable_daemon_pid};
+use woodward_server::control::target::Target;
+
 use crate::cli::deploy::cluster::Membership;
-use crate::control::api::{Daemon, requests};
-use crate::control::client::{Client, Endpoint, IntoRoute, replaceable_daemon_pid};
-use crate::control::target::Target;
-use crate::os::{clock, procfs};
-use crate::plan::accounts;
-use crate::record::events::typed::Notice;
-use crate::record::format::printable;
-use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
-use crate::tools::systemd::generator::kept_modes;
-use crate::util::report::{Code, Failure, end, print, print_stderr};
-use crate::util::values::shell_quote;
-use crate::util::version::describe;
+use crate::operations::wait::{Timeout, WaitMonitor, attempts};
+use crate::systemd::generator::kept_modes;
 
 /// The time between two checks of whether the new daemon responds.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// woodward.toml, even if the binary is the same. A cluster node first tries the
 /// settings against etcd, and afterwards waits for a confirmed heartbeat.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The new binary [default: the binary that runs this command]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -41,7 +42,7 @@ pub struct Args {
 }
 
 /// Runs the command. The selected daemons are upgraded one after the other.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     end(upgrade(&args))
 }
 
@@ -147,7 +148,7 @@ fn print_takeover_warnings(client: &Client, endpoint: &Endpoint, since: u64) {
 /// Tells root which users have daemons of their own. Root does not search their directories for
 /// daemons.
 fn name_other_users(file: &Path) {
-    for uid in crate::control::target::host().other_users() {
+    for uid in woodward_server::control::target::host().other_users() {
         let user = accounts::user_numbered(uid)
             .ok()
             .flatten()

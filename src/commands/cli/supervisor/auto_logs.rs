@@ -4,11 +4,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 
 use nix::unistd::{AccessFlags, access};
-
-use crate::daemon::trees::absolute;
-use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, LOGS_VARIABLE};
-use crate::safe_path;
-use crate::util::values::fnv1a;
+use woodward_model::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, LOGS_VARIABLE};
+use woodward_model::safe_path;
+use woodward_model::util::values::fnv1a;
+use woodward_server::daemon::trees::absolute;
 
 pub(super) struct AutoLogs {
     directory: PathBuf,

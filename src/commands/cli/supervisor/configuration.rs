@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::daemon::drop_in::sections::{Sections, start_keys};
-use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, expand_home, umask};
-use crate::os::procfs;
-use crate::plan::supervisord::{DropIn, Level};
+use woodward_host::os::procfs;
+use woodward_model::import::supervisord::own::{OwnSettings, expand_home, umask};
+use woodward_model::plan::supervisord::{DropIn, Level};
+use woodward_server::daemon::drop_in::sections::{Sections, start_keys};
+use woodward_server::daemon::trees::absolute;
 
 /// The most rotated files of the activity log.
 const MAX_BACKUPS: u32 = 1000;

@@ -10,17 +10,17 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use woodward_model::import::supervisord::own::{OwnSettings, expand_home};
+use woodward_model::plan::supervisord::Port;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests::ProgramsAction;
+use woodward_server::control::processes::{CommandError, full_name};
+use woodward_server::control::rpc::{self, Address, RpcFault};
+use woodward_server::daemon::existing::keeper_of;
+use woodward_server::daemon::trees::absolute;
 
 use super::local::Local;
 use super::remote::Remote;
-use crate::control::api::requests::ProgramsAction;
-use crate::control::processes::{CommandError, full_name};
-use crate::control::rpc::{self, Address, RpcFault};
-use crate::daemon::existing::keeper_of;
-use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, expand_home};
-use crate::plan::supervisord::Port;
-use crate::util::report::{Code, Failure};
 
 /// A process and its present state.
 pub(super) struct Process {

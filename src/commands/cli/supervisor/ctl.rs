@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 
+use woodward_model::import::direct::asked_here;
+use woodward_model::import::supervisord::own::OwnSettings;
+use woodward_model::plan::supervisord::with_program_names;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_server::control::rpc;
+
 use super::connection::{Connection, Server};
 use super::{Known, VERSION, find_file, groups, logs, parse_options, print_line, processes};
-use crate::control::rpc;
-use crate::import::direct::asked_here;
-use crate::import::supervisord::own::OwnSettings;
-use crate::plan::supervisord::with_program_names;
-use crate::util::report::{self, Code, Failure, print_stderr};
 
 const HELP: &str = "\
 Usage: supervisorctl [-c FILE] [-s unix://SOCKET | -s http://HOST:PORT]

@@ -13,24 +13,24 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{self, Gid, Pid, Uid};
+use woodward_host::os::own_process::detach::detach;
+use woodward_model::import::direct::asked_here;
+use woodward_model::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
+use woodward_model::import::supervisord::own::OwnSettings;
+use woodward_model::plan::accounts;
+use woodward_model::safe_path;
+use woodward_model::util::atomic_file::ORDINARY;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::values::fnv1a;
+use woodward_server::control::client::Client;
+use woodward_server::control::{rpc, target};
+use woodward_server::daemon::drop_in::sections;
+use woodward_server::daemon::trees::{Trees, absolute};
 
 use super::auto_logs::AutoLogs;
 use super::configuration::Configuration;
 use super::{Known, VERSION, find_file, parse_options, print_line};
 use crate::cli::running::run;
-use crate::control::client::Client;
-use crate::control::{rpc, target};
-use crate::daemon::drop_in::sections;
-use crate::daemon::trees::{Trees, absolute};
-use crate::import::direct::asked_here;
-use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
-use crate::import::supervisord::own::OwnSettings;
-use crate::os::own_process::detach::detach;
-use crate::plan::accounts;
-use crate::safe_path;
-use crate::util::atomic_file::ORDINARY;
-use crate::util::report::print_stderr;
-use crate::util::values::fnv1a;
 
 const HELP: &str = "\
 Usage: supervisord [OPTIONS]
@@ -271,7 +271,7 @@ fn clear_socket(socket: &Path) -> Result<(), String> {
     {
         entry.remove().map_err(|error| format!("cannot replace {}: {error}", socket.display()))?;
     }
-    crate::control::bind::check_available(socket).map_err(|error| error.to_string())
+    woodward_server::control::bind::check_available(socket).map_err(|error| error.to_string())
 }
 
 /// Waits until the background process answers, so that `supervisorctl` can be the next command of a

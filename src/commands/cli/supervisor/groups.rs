@@ -1,11 +1,12 @@
 //! The actions of `supervisorctl` that change the set of groups or the daemon.
 
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::api::requests::ProgramsAction;
+use woodward_server::control::processes::{full_name, is_running};
+
 use super::connection::{Configured, Connection, Process, SupervisorctlCommand};
 use super::print_line;
-use crate::control::api::requests::ProgramsAction;
-use crate::control::processes::{full_name, is_running};
-use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
 
 fn is_in_use(all: &[Process], group: &str) -> bool {
     all.iter().any(|process| process.group == group)

@@ -4,16 +4,17 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use woodward_host::record::events::typed::EventData;
+use woodward_model::import::supervisord::direct::Group;
+use woodward_model::plan::supervisord::with_program_names;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests::ProgramsAction;
+use woodward_server::control::api::{Command, Listing, Step, requests};
+use woodward_server::control::client::{Client, Endpoint, IntoRoute};
+use woodward_server::control::processes::{self, CommandError, Info, description};
+use woodward_server::control::target::{self, Target};
+
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
-use crate::control::api::requests::ProgramsAction;
-use crate::control::api::{Command, Listing, Step, requests};
-use crate::control::client::{Client, Endpoint, IntoRoute};
-use crate::control::processes::{self, CommandError, Info, description};
-use crate::control::target::{self, Target};
-use crate::import::supervisord::direct::Group;
-use crate::plan::supervisord::with_program_names;
-use crate::record::events::typed::EventData;
-use crate::util::report::{Code, Failure};
 
 /// A connection to the tree of one configuration file.
 pub(super) struct Local {

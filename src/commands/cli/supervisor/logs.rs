@@ -4,15 +4,15 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::Value;
+use woodward_host::record::Line;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, IntoRoute};
+use woodward_server::control::rpc::RpcFault;
 
 use super::connection::Connection;
 use super::print_line;
 use super::processes::{or_all, select, usage_error};
-use crate::control::api::requests;
-use crate::control::client::{Client, IntoRoute};
-use crate::control::rpc::RpcFault;
-use crate::record::Line;
-use crate::util::report::{self, Code, Failure};
 
 /// The number of bytes that `tail` and `maintail` print by default.
 const TAIL_BYTES: usize = 1600;

@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::control::processes::VERSION;
-use crate::util::report;
+use woodward_model::util::report;
+use woodward_server::control::processes::VERSION;
 
 /// Runs the command that the program's file name selects, if there is one.
 pub(super) fn main() -> Option<ExitCode> {
@@ -43,7 +43,7 @@ pub(super) fn main() -> Option<ExitCode> {
         return None;
     }
 
-    crate::settings::ignore_personal_file();
+    woodward_host::settings::ignore_personal_file();
     Some(ExitCode::from(run(args).unwrap_or_else(|error| {
         report::print_stderr(format_args!("Error: {error}\nFor help, use {name} -h"));
         2

@@ -1,15 +1,16 @@
 //! The actions of `supervisorctl` that show or control processes. Where several names fail, the
 //! last one sets the exit code.
 
-use super::connection::{Connection, Process, SupervisorctlCommand};
-use super::print_line;
-use crate::control::processes::{
+use woodward_host::record::events::typed::ProgramError;
+use woodward_model::util::report;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::processes::{
     CommandError, can_be_signalled, full_name, is_running, signal_number,
 };
-use crate::record::events::typed::ProgramError;
-use crate::util::report;
-use crate::util::report::Failure;
-use crate::util::sort::StableSort;
+
+use super::connection::{Connection, Process, SupervisorctlCommand};
+use super::print_line;
 
 /// The processes that one argument names.
 pub(super) struct Selection<'a> {

@@ -2,13 +2,13 @@
 //! supervisord.
 
 use serde_json::Value;
+use woodward_host::record::events::typed::ProgramError;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests::ProgramsAction;
+use woodward_server::control::processes::{CommandError, full_name};
+use woodward_server::control::rpc::{self, Address, RpcFault};
 
 use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
-use crate::control::api::requests::ProgramsAction;
-use crate::control::processes::{CommandError, full_name};
-use crate::control::rpc::{self, Address, RpcFault};
-use crate::record::events::typed::ProgramError;
-use crate::util::report::{Code, Failure};
 
 /// The codes of supervisord's faults.
 const NO_FILE: i64 = 20;

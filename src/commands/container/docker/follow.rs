@@ -5,17 +5,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use woodward_host::os::sidecar::{Process, Running};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::values::quantities::signal_name;
 
 use super::state::{ContainerState, in_time};
 use super::stop::StopTime;
 use super::{ENGINE_TIMEOUT, RETRY_INTERVAL, blame_engine, exit_of_client, report_cause};
-use crate::os::sidecar::{Process, Running};
-use crate::tools::container::signals::{Signals, is_stop_request, next_signal};
-use crate::tools::container::volumes::RunArguments;
-use crate::tools::container::{Container, EXIT_NOT_STARTED, decode_exit_code, with_retries};
-use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::print_stderr;
-use crate::util::values::quantities::signal_name;
+use crate::container::signals::{Signals, is_stop_request, next_signal};
+use crate::container::volumes::RunArguments;
+use crate::container::{Container, EXIT_NOT_STARTED, decode_exit_code, with_retries};
+use crate::systemd::attend::UnitExit;
 
 /// The exit of a wrapper that cannot learn that of its container. It must differ from
 /// [`EXIT_NOT_STARTED`], after which a one-shot is retried.

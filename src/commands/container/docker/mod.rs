@@ -20,6 +20,11 @@ use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::{sleep, timeout};
+use woodward_host::os::process::container::{announce, find_by_id};
+use woodward_host::os::sidecar::{Manager, Process, Running};
+use woodward_model::plan::container::{ENGINE_LOST, ENGINE_UNSEEN_VARIABLE, WAITING, own_words};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::values::quantities;
 
 use super::command::notifies_readiness;
 use super::signals::{Signals, is_stop_request};
@@ -29,12 +34,7 @@ use super::{
     Container, EXIT_NOT_STARTED, POLL_INTERVAL, START_ID, decode_exit_code, memory, owner_ids,
     terminal,
 };
-use crate::os::process::container::{announce, find_by_id};
-use crate::os::sidecar::{Manager, Process, Running};
-use crate::plan::container::{ENGINE_LOST, ENGINE_UNSEEN_VARIABLE, WAITING, own_words};
-use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::quantities;
+use crate::systemd::attend::UnitExit;
 use follow::Connection;
 use state::ContainerState;
 use stop::StopTime;

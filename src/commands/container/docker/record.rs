@@ -1,10 +1,11 @@
 //! Records the start and the exit of a container in the daemon's run state, so that a stop claims
 //! no more than was seen.
 
-use crate::os::process::started_containers::{StartedContainer, StartedContainers};
-use crate::os::sidecar::Process;
-use crate::tools::container::Container;
-use crate::util::report::print_stderr;
+use woodward_host::os::process::started_containers::{StartedContainer, StartedContainers};
+use woodward_host::os::sidecar::Process;
+use woodward_model::util::report::print_stderr;
+
+use crate::container::Container;
 
 impl Container {
     /// Records that the container runs. `first` is its first process, if that is on this host.

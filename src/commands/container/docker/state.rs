@@ -3,13 +3,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::timeout;
+use woodward_model::plan::container::CONTENTS_LABEL;
+use woodward_model::util::values::timestamps;
 
 use super::ENGINE_TIMEOUT;
-use crate::plan::container::CONTENTS_LABEL;
-use crate::tools::container::cleanup::query_if_exists;
-use crate::tools::container::keep::{Image, KEEP_LABEL};
-use crate::tools::container::{Container, OWNER_LABEL, RUNTIME_TIMEOUT, START_LABEL, label};
-use crate::util::values::timestamps;
+use crate::container::cleanup::query_if_exists;
+use crate::container::keep::{Image, KEEP_LABEL};
+use crate::container::{Container, OWNER_LABEL, RUNTIME_TIMEOUT, START_LABEL, label};
 
 /// The error of a query that has timed out.
 pub(super) const NO_ANSWER: &str = "it does not answer";

@@ -7,15 +7,15 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_host::os::sidecar;
+use woodward_model::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING};
+use woodward_model::util::report::Failure;
+use woodward_model::util::systemd_values::span;
+use woodward_model::util::values::quantities;
 
 use super::ENGINE_TIMEOUT;
 use super::state::{ContainerState, NO_ANSWER, in_time};
-use crate::os::sidecar;
-use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING};
-use crate::tools::container::{Container, RUNTIME_TIMEOUT, with_retries};
-use crate::util::report::Failure;
-use crate::util::systemd_values::span;
-use crate::util::values::quantities;
+use crate::container::{Container, RUNTIME_TIMEOUT, with_retries};
 
 /// Docker's own stop timeout.
 const DOCKER_DEFAULT: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ impl StopTime {
 impl Container {
     /// Stops the container if it still runs and its owner is one of `owners`, and removes it unless
     /// its files are kept.
-    pub(in crate::tools::container) async fn clean_up_docker(
+    pub(in crate::container) async fn clean_up_docker(
         &self,
         owners: &[String],
     ) -> Result<(), Failure> {

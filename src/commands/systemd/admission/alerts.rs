@@ -10,18 +10,19 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use woodward_host::record::analysis::condition::{Condition, ProblemKind, RowFault};
+use woodward_host::record::state::LastRun;
+use woodward_host::settings::{self, Settings, Sources};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_runtime::systemd::properties::ActiveState;
+use woodward_server::alert::monitor::finding::{Advice, Finding, Survey};
+use woodward_server::alert::monitor::{Attachment, Monitor, Options};
+use woodward_server::alert::{Alerter, ChannelStatus};
+use woodward_server::daemon::alerts::channels_without_daemon;
+
 use super::{Args, Supervisor, env_var, has_run_failed, outlast_stop_timeout, transient_name};
-use crate::alert::monitor::finding::{Advice, Finding, Survey};
-use crate::alert::monitor::{Attachment, Monitor, Options};
-use crate::alert::{Alerter, ChannelStatus};
-use crate::daemon::alerts::channels_without_daemon;
-use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
-use crate::record::state::LastRun;
-use crate::runtime::systemd::properties::ActiveState;
-use crate::settings::{self, Settings, Sources};
-use crate::tools::systemd::installed::{Installed, Node, Role, exits};
-use crate::tools::systemd::this_program;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::systemd::installed::{Installed, Node, Role, exits};
+use crate::systemd::this_program;
 
 /// The interval at which the unit's state is queried while its problem is open.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
@@ -212,7 +213,7 @@ fn describe(
     }
 
     let scope = if supervisor.user_scope { " --user" } else { "" };
-    let unit = crate::units::escape::shell(unit);
+    let unit = woodward_formats::units::escape::shell(unit);
     let command = format!("journalctl{scope} -e -u {unit}");
     let text = format!(
         "To find the cause, run: {command}\nTo start it now, run: systemctl{scope} start {unit}"

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Dependency, Look};
+use woodward_formats::units::native::waits::{Rule, Wait};
+use woodward_host::os::clock;
+use woodward_runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 
 use super::launch::{LAUNCH_PROPERTIES, arguments_of, launch_failure};
 use super::{Supervisor, extend_start_timeout};
-use crate::os::clock;
-use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
-use crate::units::native::waits::{Rule, Wait};
 
 impl Supervisor {
     /// Returns the children whose new crashes are not to be counted. `unit` is asking to start with

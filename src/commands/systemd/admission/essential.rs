@@ -1,9 +1,10 @@
 //! Stops the tree when an essential service stays down after a failed start, or is parked.
 
+use woodward_formats::units::native::ESSENTIAL;
+use woodward_model::util::report::print_stderr;
+
 use super::launch::arguments_of;
 use super::{Supervisor, block_signals};
-use crate::units::native::ESSENTIAL;
-use crate::util::report::print_stderr;
 
 impl Supervisor {
     pub(super) fn is_essential(&self, unit: &str) -> bool {

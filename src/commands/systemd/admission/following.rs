@@ -14,14 +14,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_formats::units::native::followers::{EXTERNAL, FLAG, link_name, watcher_name};
+use woodward_formats::units::native::waits::{Rule, Wait};
+use woodward_host::os::clock;
+use woodward_model::util::report::print_stderr;
+use woodward_runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 
 use super::waiting::{FIRST_INTERVAL, LONGEST_INTERVAL, Sibling};
 use super::{Args, Supervisor};
-use crate::os::clock;
-use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
-use crate::units::native::followers::{EXTERNAL, FLAG, link_name, watcher_name};
-use crate::units::native::waits::{Rule, Wait};
-use crate::util::report::print_stderr;
 
 /// An external dependency has no restart limit that could park it, so it stays down after this
 /// time.

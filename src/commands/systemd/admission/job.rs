@@ -7,8 +7,9 @@
 //! systemd calls a skipped start a success. Cancelling its job makes `systemctl start` fail,
 //! without failing the unit.
 
+use woodward_runtime::systemd::properties::ActiveState;
+
 use super::Supervisor;
-use crate::runtime::systemd::properties::ActiveState;
 
 /// The job of the start that is being admitted.
 pub(super) struct StartJob<'a> {

@@ -16,13 +16,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use woodward_engine::Time;
+use woodward_formats::units::native::followers::link_name;
+use woodward_model::util::report::print_stderr;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
 
 use super::Supervisor;
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::tools::systemd::enablement;
-use crate::tools::systemd::systemctl::Manager;
-use crate::units::native::followers::link_name;
-use crate::util::report::print_stderr;
+use crate::systemd::enablement;
+use crate::systemd::systemctl::Manager;
 
 const FINISHED: &str = "finished";
 

@@ -6,11 +6,12 @@
 
 use std::process::Command;
 
+use woodward_host::record::state::Cause;
+
 use super::lost_restarts::journalctl;
 use super::verification::REFUSED;
 use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, parking};
-use crate::record::state::Cause;
-use crate::tools::systemd::installed::exits;
+use crate::systemd::installed::exits;
 
 impl Supervisor {
     /// Puts the last exit of a unit's service into the unit's status text, and returns that exit.

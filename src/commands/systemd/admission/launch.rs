@@ -18,17 +18,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use woodward_engine::account::{Answer, Origin, Terms};
+use woodward_formats::units::native::START_INTERVAL;
+use woodward_formats::units::native::gate::Admission;
+use woodward_host::os::clock;
+use woodward_host::record::state::{Cause, LastRun};
+use woodward_model::util::report::print_stderr;
+use woodward_runtime::systemd::properties::{ActiveState, ExecCommand, UnitProperties};
 
 use super::parking::TIMER_FLAG;
 use super::trial::limit_on_trial;
 use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start};
-use crate::os::clock;
-use crate::record::state::{Cause, LastRun};
-use crate::runtime::systemd::properties::{ActiveState, ExecCommand, UnitProperties};
-use crate::tools::systemd::systemctl::Manager;
-use crate::units::native::START_INTERVAL;
-use crate::units::native::gate::Admission;
-use crate::util::report::print_stderr;
+use crate::systemd::systemctl::Manager;
 
 /// The shortest time between two attempts, and between two queries of systemd.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(200);

@@ -1,5 +1,5 @@
 //! Admission of native units: the hidden commands that the lines written by
-//! [`crate::units::native`] call.
+//! [`woodward_formats::units::native`] call.
 //!
 //! | unit line | command | effect |
 //! |---|---|---|
@@ -26,6 +26,13 @@
 //! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd
 //! allows this in only one way: the unit is stopped while it is starting, and then reports a
 //! failure.
+//!
+//! Native units wait for a failed sibling in `ExecCondition=`
+//! (`commands/systemd/admission/waiting.rs`), because `After=` ignores a failure and `Requires=`
+//! propagates stops. That command inherits the service's user and directory, and systemd would take
+//! its failure for a skipped start. So `ExecStartPre=` fails such a start (`verification.rs`), and
+//! a separate unit retries it (`launch.rs`). Alerts come from a transient unit that runs the
+//! daemon's monitor for one problem (`alerts.rs`).
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 pub(crate) mod alerts;
@@ -62,17 +69,17 @@ use nix::fcntl::posix_fallocate;
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Look, Terms};
 use woodward_engine::spec::Restart;
+use woodward_formats::units::Scope;
+use woodward_formats::units::native::gate::GAVE_UP;
+use woodward_formats::units::service::COPIES_PREFIX;
+use woodward_host::os::clock;
+use woodward_host::os::sidecar::Manager;
+use woodward_model::util::report::{print_stderr, print_stderr_raw};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::fnv1a;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
 
-use crate::os::clock;
-use crate::os::sidecar::Manager;
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::units::Scope;
-use crate::units::native::gate::GAVE_UP;
-use crate::units::service::COPIES_PREFIX;
-use crate::util::report::{print_stderr, print_stderr_raw};
-use crate::util::sort::StableSort;
-use crate::util::values::fnv1a;
-pub use start::admit;
+pub(crate) use start::admit;
 use stop_signal::{StopSignal, block_signals};
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
@@ -92,7 +99,7 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
 // No doc comment here, because each subcommand has its own help text.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// State directory of the unit's supervisor
     #[arg(value_name = "DIRECTORY")]
     state: PathBuf,
@@ -105,7 +112,7 @@ pub struct Args {
 fn describe_limit(terms: &Terms) -> String {
     let own = terms.limit.as_ref().map(|limit| (limit.intensity, limit.period));
     let (intensity, period) = own.or(terms.intensity).unwrap_or_default();
-    let period = crate::util::values::durations::show(Duration::from_secs(period.into()));
+    let period = woodward_model::util::values::durations::show(Duration::from_secs(period.into()));
 
     format!(
         "more than {intensity} restart{} within {period}",
@@ -115,7 +122,7 @@ fn describe_limit(terms: &Terms) -> String {
 
 /// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup,
 /// records that one level up, and so on.
-pub fn up(args: &Args) -> ExitCode {
+pub(crate) fn up(args: &Args) -> ExitCode {
     let mut supervisor = Supervisor::from_state_dir(&args.state);
     let mut unit = args.words.first().cloned().unwrap_or_default();
     while let Some(mut budget) = supervisor.lock_budget() {
@@ -136,7 +143,7 @@ pub fn up(args: &Args) -> ExitCode {
 
 /// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it
 /// that is still in its first start.
-pub fn failed(args: &Args) -> ExitCode {
+pub(crate) fn failed(args: &Args) -> ExitCode {
     if has_run_failed() {
         outlast_stop_timeout();
         fail_first_start(args);
@@ -187,7 +194,7 @@ fn fail_first_start(args: &Args) -> bool {
 
 /// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be
 /// restarted.
-pub fn ended(args: &Args) -> ExitCode {
+pub(crate) fn ended(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
     outlast_stop_timeout();
@@ -222,7 +229,7 @@ pub fn ended(args: &Args) -> ExitCode {
 
 /// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that
 /// is shutting itself down, and schedules any retry or reboot.
-pub fn close(args: &Args) -> ExitCode {
+pub(crate) fn close(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let Some(budget) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
     let has_option = |word: &str| args.words.iter().any(|other| other == word);
@@ -686,7 +693,7 @@ fn wait_for_backoff(
     }
     extend_start_timeout(
         left,
-        &format!("restart {tries} in {}", crate::util::values::durations::show(left)),
+        &format!("restart {tries} in {}", woodward_model::util::values::durations::show(left)),
     );
     loop {
         let is_stopped = stop.arrives_within(until.since(clock::now()).min(BACKOFF_POLL));

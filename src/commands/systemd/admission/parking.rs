@@ -8,12 +8,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_formats::units::native::guards::PARKED;
+use woodward_host::os::clock;
+use woodward_model::util::report::print_stderr;
+
 use super::launch::SHORTEST_PAUSE;
 use super::{SYSTEMCTL, Supervisor, transient_name};
-use crate::os::clock;
-use crate::tools::systemd::this_program;
-use crate::units::native::guards::PARKED;
-use crate::util::report::print_stderr;
+use crate::systemd::this_program;
 
 /// The argument with which the timer of `retry_after` runs `units retry`.
 pub(super) const TIMER_FLAG: &str = "--parked";

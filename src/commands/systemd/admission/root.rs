@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use super::{Args, FAILED, StopSignal, Supervisor};
-use crate::tools::systemd::claim::take_for_unit;
+use crate::systemd::claim::take_for_unit;
 
 /// Runs `units claim`. Its arguments are the root's state directory, its unit and the id of the
 /// tree.

@@ -7,17 +7,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use woodward_formats::units::native::gate::Admission;
+use woodward_formats::units::native::guards::MISSED;
+use woodward_host::os::{clock, sidecar};
+use woodward_host::record::state::{Cause, JobState, LastRun};
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::values::timestamps::Timestamp;
+use woodward_runtime::systemd::properties::ActiveState;
+
 use super::job::StartJob;
 use super::{Args, FAILED, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
-use crate::os::{clock, sidecar};
-use crate::record::state::{Cause, JobState, LastRun};
-use crate::runtime::systemd::properties::ActiveState;
-use crate::tools::systemd::installed::exits::cause_of;
-use crate::units::native::gate::Admission;
-use crate::units::native::guards::MISSED;
-use crate::util::atomic_file;
-use crate::util::report::print_stderr;
-use crate::util::values::timestamps::Timestamp;
+use crate::systemd::installed::exits::cause_of;
 
 /// Runs `units needs`: fails the run of a job unless the unit in the last argument is active.
 pub(crate) fn needs(args: &Args) -> ExitCode {

@@ -7,8 +7,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_runtime::systemd::properties::RUN_PROPERTIES;
+
 use super::{Args, Supervisor, env_var, is_final, outlast_stop_timeout};
-use crate::runtime::systemd::properties::RUN_PROPERTIES;
 
 /// A unit that starts this soon after it became inactive was started by a client that was already
 /// waiting.

@@ -7,6 +7,11 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Answer, Look, Origin};
 use woodward_engine::trial::MIN_UPTIME;
+use woodward_formats::units::native::gate::{Admission, VERIFY};
+use woodward_formats::units::native::waits::{Rule, Wait};
+use woodward_host::os::clock;
+use woodward_model::util::report::print_stderr;
+use woodward_runtime::systemd::properties::ActiveState;
 
 use super::job::StartJob;
 use super::waiting::Outcome;
@@ -14,17 +19,12 @@ use super::{
     Args, FAILED, LockedBudget, STOP_WAIT_TIMEOUT, StopSignal, Supervisor, describe_limit,
     extend_start_timeout, wait_for_backoff,
 };
-use crate::os::clock;
-use crate::runtime::systemd::properties::ActiveState;
-use crate::units::native::gate::{Admission, VERIFY};
-use crate::units::native::waits::{Rule, Wait};
-use crate::util::report::print_stderr;
 
 /// How often to check whether a `systemctl start` has finished.
 const CLIENT_POLL: Duration = Duration::from_millis(20);
 
 /// Runs `units admit`.
-pub fn admit(args: &Args) -> ExitCode {
+pub(crate) fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
     let supervisor = &Supervisor::from_state_dir(&args.state);
     if words == [VERIFY] {

@@ -8,10 +8,10 @@
 use std::fs;
 
 use woodward_engine::Time;
+use woodward_formats::units::native::{START_BURST, START_INTERVAL};
+use woodward_host::os::clock;
 
 use super::Supervisor;
-use crate::os::clock;
-use crate::units::native::{START_BURST, START_INTERVAL};
 
 /// The number of starts that may be interrupted before they are recorded here.
 const MARGIN: usize = 2;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use woodward_host::os::clock;
+use woodward_runtime::systemd::properties::ActiveState;
 
 use super::{FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, notify_systemd};
-use crate::os::clock;
-use crate::runtime::systemd::properties::ActiveState;
 
 /// Blocks all signals, so that this process chooses its exit status. Returns a descriptor that
 /// reports them.

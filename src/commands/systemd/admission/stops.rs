@@ -8,8 +8,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_runtime::systemd::claim::is_unit_running;
+
 use super::{Supervisor, transient_name};
-use crate::runtime::systemd::claim::is_unit_running;
 
 /// Returns whether an operator has stopped a child since it began to wait or was parked.
 pub(crate) fn was_stopped(state_dir: &Path, unit: &str) -> bool {

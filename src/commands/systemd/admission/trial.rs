@@ -22,10 +22,10 @@ use woodward_engine::Time;
 use woodward_engine::account::{Account, Look, Terms};
 use woodward_engine::spec::{Exhausted, Limit};
 use woodward_engine::trial::MIN_UPTIME;
+use woodward_formats::units::native::gate::Admission;
+use woodward_model::util::report::print_stderr;
 
 use super::Supervisor;
-use crate::units::native::gate::Admission;
-use crate::util::report::print_stderr;
 
 /// A trial is over when one process has been ready for this long.
 const PROBATION: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
 //! Fails the start of a service that has not been admitted. systemd ignores the exit status of such
-//! a service's admission, for the reason given in [`crate::units::native::gate`].
+//! a service's admission, for the reason given in [`woodward_formats::units::native::gate`].
 //!
 //! An admission removes the file `SUPERVISOR/UNIT.unadmitted` to allow one start, so a killed
 //! admission starts nothing.
@@ -8,11 +8,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use woodward_host::os::clock;
+use woodward_model::util::report::print_stderr;
+use woodward_runtime::systemd::properties::ActiveState;
+
 use super::waiting::FIRST_INTERVAL;
 use super::{StopSignal, Supervisor, TIMEOUT_MARGIN};
-use crate::os::clock;
-use crate::runtime::systemd::properties::ActiveState;
-use crate::util::report::print_stderr;
 
 /// The exit status of a failed verification, which tells it from a failed hook in the journal.
 /// A parked unit fails with the status of its service instead, if it can.

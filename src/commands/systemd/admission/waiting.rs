@@ -20,16 +20,16 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 use woodward_engine::account::Dependency;
+use woodward_formats::units::native::waits::{Rule, Wait};
+use woodward_host::os::clock;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 
 use super::job::StartJob;
 use super::{
     StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops,
 };
-use crate::os::clock;
-use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
-use crate::units::native::waits::{Rule, Wait};
-use crate::util::report::print_stderr;
-use crate::util::sort::CollectMap;
 
 /// The shortest and the longest interval between two queries of systemd.
 pub(super) const FIRST_INTERVAL: Duration = Duration::from_millis(20);

@@ -6,12 +6,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::escape;
+use woodward_formats::units::modes::Modes;
+use woodward_model::tree::syntax::head;
+use woodward_model::util::atomic_file::{self, hidden_temporary};
+use woodward_model::util::report::print_stderr;
+
 use super::{GeneratedUnit, SAVED_FILE, read_saved};
-use crate::tree::syntax::head;
-use crate::units::escape;
-use crate::units::modes::Modes;
-use crate::util::atomic_file::{self, hidden_temporary};
-use crate::util::report::print_stderr;
 
 /// Returns the modes of the `last` units since the boot or, without any, those of an earlier boot.
 pub(super) fn find(tree: &Path, last: &[GeneratedUnit]) -> Modes {

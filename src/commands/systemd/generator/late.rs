@@ -6,14 +6,15 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::{Scope, escape};
+use woodward_model::tree::syntax::head;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::shell_quote;
+use woodward_runtime::systemd::claim::is_unit_running;
+
 use super::{GeneratedUnit, SAVED_FILE, read_saved};
-use crate::runtime::systemd::claim::is_unit_running;
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::this_program;
-use crate::tree::syntax::head;
-use crate::units::{Scope, escape};
-use crate::util::report::{Code, Failure};
-use crate::util::values::shell_quote;
+use crate::systemd::systemctl::Manager;
+use crate::systemd::this_program;
 
 /// Generate the units of a tree again, and start it
 #[derive(clap::Args)]

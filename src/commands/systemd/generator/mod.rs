@@ -28,24 +28,24 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use serde::{Deserialize, Serialize};
+use woodward_formats::units::forecast::Model;
+use woodward_formats::units::manifest;
+use woodward_formats::units::private_environment;
+use woodward_formats::units::{self, Mode, Options, Scope};
+use woodward_host::settings;
+use woodward_model::tree;
+use woodward_model::util::atomic_file::{self, PRIVATE};
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::{Code, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_server::daemon::trees::installed_tree_files;
 
 use super::search_path::shadowed_units;
 use super::systemctl;
 use super::this_program;
-use crate::daemon::trees::installed_tree_files;
-use crate::settings;
-use crate::tree::{self};
-use crate::units::forecast::Model;
-use crate::units::manifest;
-use crate::units::private_environment;
-use crate::units::{self, Mode, Options, Scope};
-use crate::util::atomic_file::{self, PRIVATE};
-use crate::util::diagnostic::Severity;
-use crate::util::report::{Code, print_stderr};
-use crate::util::sort::StableSort;
 
 /// The program name under which woodward acts as a generator.
-pub const NAME: &str = "woodward-generator";
+pub(crate) const NAME: &str = "woodward-generator";
 
 /// The file with the last units of each tree. It is beside the output directory, which systemd
 /// empties.
@@ -53,7 +53,7 @@ const SAVED_FILE: &str = "woodward-generator.json";
 
 /// Generate units for all installed trees (run by systemd)
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory for units of normal priority
     #[arg(value_name = "NORMAL")]
     pub normal: PathBuf,
@@ -67,7 +67,7 @@ pub struct Args {
 
 /// Runs the generator. Exits 1 if the units of some tree could not be generated; systemd logs that
 /// and continues.
-pub fn run(args: &Args) -> ExitCode {
+pub(crate) fn run(args: &Args) -> ExitCode {
     let settings = settings::load(&[]).map(|loaded| loaded.settings).ok();
     if settings.is_none() {
         log_message("cannot read the settings; run woodward settings for details");

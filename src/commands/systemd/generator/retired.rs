@@ -9,11 +9,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_formats::units::{Mode, escape};
+use woodward_runtime::systemd::claim::is_unit_running;
 
 use super::GeneratedUnit;
-use crate::runtime::systemd::claim::is_unit_running;
-use crate::tools::systemd::systemctl::unit_patterns;
-use crate::units::{Mode, escape};
+use crate::systemd::systemctl::unit_patterns;
 
 /// The file that lets retired units start. It is in the root's state directory, so it goes when the
 /// tree stops.

@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
+use woodward_formats::units::Scope;
+use woodward_host::record::JOURNAL;
+use woodward_host::record::state::Cause;
 
-use crate::record::JOURNAL;
-use crate::record::state::Cause;
-use crate::tools::systemd::admission::verification::REFUSED;
-use crate::units::Scope;
+use crate::systemd::admission::verification::REFUSED;
 
 /// The IDs of systemd's messages about the exit of a unit's process, and about the end of a unit's
 /// run.

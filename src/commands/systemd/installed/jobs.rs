@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
+use woodward_host::record::state::{JobState, LastRun};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::{Installed, Node, runtime_directory};
-use crate::record::state::{JobState, LastRun};
-use crate::tools::systemd::admission::runs;
-use crate::util::values::timestamps::Timestamp;
+use crate::systemd::admission::runs;
 
 impl Installed {
     /// Returns when each timer is next due, by the name of the timer.

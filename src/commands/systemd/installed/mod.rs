@@ -17,22 +17,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
+use woodward_formats::units::forecast::Model;
+use woodward_formats::units::{Scope, escape, manifest};
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::ChildState;
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::systemd::properties::UnitProperties;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::target;
+use woodward_server::daemon::existing::keeper_of;
+
 use super::ready::health;
 use super::search_path::unit_directories;
 use super::systemctl::{Manager, unit_patterns};
-use crate::control::client::{Client, Endpoint};
-use crate::control::target;
-use crate::daemon::existing::keeper_of;
-use crate::os::clock;
-use crate::record::analysis::condition::Report;
-use crate::record::analysis::problems::ProblemList;
-use crate::record::format::is_within;
-use crate::record::state::ChildState;
-use crate::runtime::systemd::properties::UnitProperties;
-use crate::units::forecast::Model;
-use crate::units::{Scope, escape, manifest};
-use crate::util::input;
-use crate::util::report::{Code, Failure};
 pub(crate) use nodes::{Node, Role};
 
 /// The texts of unit files, by name.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::record::format::parent;
-use crate::units::Mode;
-use crate::units::forecast::{Model, is_job};
-use crate::units::native::reserved_variables;
-use crate::units::read::Loaded;
-use crate::util::sort::StableSort;
+use woodward_formats::units::Mode;
+use woodward_formats::units::forecast::{Model, is_job};
+use woodward_formats::units::native::reserved_variables;
+use woodward_formats::units::read::Loaded;
+use woodward_host::record::format::parent;
+use woodward_model::util::sort::StableSort;
 
 /// A supervisor or service of an installed tree.
 pub(crate) struct Node {

@@ -3,15 +3,16 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use woodward_formats::units::read::Loaded;
+use woodward_formats::units::{Scope, private_environment};
+use woodward_host::record::format::printable;
+use woodward_model::safe_path;
+use woodward_model::tree::secrets_in_variable;
+use woodward_model::tree::service::environment_file;
+use woodward_model::util::secrets::{hide, names_a_secret};
+
 use super::nodes::arguments;
 use super::{Installed, Node};
-use crate::record::format::printable;
-use crate::safe_path;
-use crate::tree::secrets_in_variable;
-use crate::tree::service::environment_file;
-use crate::units::read::Loaded;
-use crate::units::{Scope, private_environment};
-use crate::util::secrets::{hide, names_a_secret};
 
 /// The number of lines that are read, of which the messages of woodward's own helpers are left out.
 const READ_LINES: usize = 50;

@@ -4,18 +4,20 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use woodward_engine::Time;
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::{
+    Cause, ChildState, LastRun, Local, Moment, STEADY_AFTER, Wanted,
+};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::timestamps::Timestamp;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
 
 use super::jobs::timer_of;
 use super::{Installed, Node, Role, daemon_of, exits, runtime_directory};
-use crate::plan::ChildPath;
-use crate::record::format::{is_within, parent};
-use crate::record::state::{Cause, ChildState, LastRun, Local, Moment, STEADY_AFTER, Wanted};
-use crate::record::view::{Kind, State};
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::tools::systemd::admission::{kept_down, launch, parking, stops, waiting};
-use crate::tools::systemd::ready::health;
-use crate::util::report::{Code, Failure};
-use crate::util::values::timestamps::Timestamp;
+use crate::systemd::admission::{kept_down, launch, parking, stops, waiting};
+use crate::systemd::ready::health;
 
 const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
     ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\

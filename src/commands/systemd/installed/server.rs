@@ -16,24 +16,24 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
+use woodward_formats::units::Scope;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::Moment;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_runtime::verdict::{Proof, Uptimes, is_up};
+use woodward_server::control::api::{Daemon, Found, Up};
+use woodward_server::control::client::Client;
+use woodward_server::control::hosts::gateway::create_directory;
+use woodward_server::control::places::Host;
+use woodward_server::control::problem_response;
+use woodward_server::control::resolve;
 
 use super::{Installed, Role};
-use crate::control::api::{Daemon, Found, Up};
-use crate::control::client::Client;
-use crate::control::hosts::gateway::create_directory;
-use crate::control::places::Host;
-use crate::control::problem_response;
-use crate::control::resolve;
-use crate::os::clock;
-use crate::record::analysis::condition::Report;
-use crate::record::analysis::problems::ProblemList;
-use crate::record::format::is_within;
-use crate::record::state::Moment;
-use crate::runtime::verdict::{Proof, Uptimes, is_up};
-use crate::units::Scope;
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::{spawn, spawn_blocking};
 use crate::web::router::serve_client;
 
 /// The time between two searches for installed trees.
@@ -135,7 +135,7 @@ impl Listening {
                 std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700)
                     .create(&self.directory)?;
             }
-            crate::safe_path::check_own_directory(&self.directory)?;
+            woodward_model::safe_path::check_own_directory(&self.directory)?;
         }
         if let Some((task, socket)) = earlier {
             task.abort();
@@ -224,7 +224,7 @@ impl Trees {
             woodward: env!("CARGO_PKG_VERSION").to_owned(),
             commit: None,
             pid: std::process::id(),
-            host: crate::tree::Options::of_this_process().host,
+            host: woodward_model::tree::Options::of_this_process().host,
             started: String::new(),
             trees: self.roots(),
             dropped: 0,
@@ -271,7 +271,7 @@ impl Trees {
         };
 
         let flag = units.manager().scope_flag();
-        let unit = crate::units::escape::shell(unit);
+        let unit = woodward_formats::units::escape::shell(unit);
         let error = format!(
             "cannot handle the request: {path} is a systemd unit, and reports only its status"
         );

@@ -3,11 +3,12 @@
 
 use std::collections::HashSet;
 
+use woodward_runtime::systemd::properties::UnitProperties;
+
 use super::records::States;
 use super::{Installed, Node, Role};
-use crate::runtime::systemd::properties::UnitProperties;
-use crate::tools::systemd::admission::launch::{describe_mount, required_mounts};
-use crate::tools::systemd::enablement;
+use crate::systemd::admission::launch::{describe_mount, required_mounts};
+use crate::systemd::enablement;
 
 /// systemd unmounts a file system within this many microseconds after it has stopped the services
 /// that need it.

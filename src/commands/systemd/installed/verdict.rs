@@ -4,17 +4,17 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{Cause, ChildState, Moment};
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::verdict::{Awaited, Goal, Judge, Unmet, Verdict};
+use woodward_server::control::client::Client;
 
 use super::nodes::arguments;
 use super::{Installed, Node, Role};
-use crate::control::client::Client;
-use crate::os::clock;
-use crate::record::format::is_within;
-use crate::record::state::{Cause, ChildState, Moment};
-use crate::record::view::State;
-use crate::runtime::verdict::{Awaited, Goal, Judge, Unmet, Verdict};
-use crate::tools::operations::wait::WaitMonitor;
-use crate::util::report::{Code, Failure};
+use crate::operations::wait::WaitMonitor;
 
 /// The pause between two queries, because systemctl cannot announce changes.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);

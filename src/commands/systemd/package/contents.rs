@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_model::plan::Plan;
+use woodward_model::plan::files::{is_litter, normalize};
+use woodward_model::safe_path;
+use woodward_model::tree::named_files::is_data;
+use woodward_model::util::report::{Code, Failure};
+
 use super::references::{References, collect_tree_files};
-use crate::plan::Plan;
-use crate::plan::files::{is_litter, normalize};
-use crate::safe_path;
-use crate::tools::systemd::unit_dir::file_error;
-use crate::tree::named_files::is_data;
-use crate::util::report::{Code, Failure};
+use crate::systemd::unit_dir::file_error;
 
 pub(super) type Paths = BTreeSet<PathBuf>;
 

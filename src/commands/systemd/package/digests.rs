@@ -11,10 +11,11 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::values::fnv1a;
+
 use super::contents::Contents;
-use crate::tools::systemd::unit_dir::file_error;
-use crate::util::report::Failure;
-use crate::util::values::fnv1a;
+use crate::systemd::unit_dir::file_error;
 
 /// A larger file is not a script, so it is not searched for the names of other files.
 const MAX_SCRIPT_SIZE: u64 = 1 << 20;

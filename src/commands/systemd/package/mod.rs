@@ -26,31 +26,32 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use woodward_formats::units::{Choice, Rendering, manifest};
+use woodward_model::plan::container::OWN;
+use woodward_model::plan::{WorkerPlan, programs};
+use woodward_model::tree::packaged::{self, Packaged};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::values::timestamps;
+
 use super::Rendered;
 use super::enablement;
 use super::systemctl::slices_of;
 use super::systemctl::unit_patterns;
-use crate::plan::container::OWN;
-use crate::plan::{WorkerPlan, programs};
-use crate::tree::packaged::{self, Packaged};
-use crate::units::{Choice, Rendering, manifest};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::timestamps;
 pub(crate) use contents::{Contents, Selection};
 
-const PACK_SCRIPT: &str = include_str!("../../../../units/package/pack");
+const PACK_SCRIPT: &str = include_str!("../../included/units/package/pack");
 const MAINTAINER_SCRIPTS: [(&str, &str); 4] = [
-    ("preinst", include_str!("../../../../units/package/tree/preinst")),
-    ("postinst", include_str!("../../../../units/package/tree/postinst")),
-    ("prerm", include_str!("../../../../units/package/tree/prerm")),
-    ("postrm", include_str!("../../../../units/package/tree/postrm")),
+    ("preinst", include_str!("../../included/units/package/tree/preinst")),
+    ("postinst", include_str!("../../included/units/package/tree/postinst")),
+    ("prerm", include_str!("../../included/units/package/tree/prerm")),
+    ("postrm", include_str!("../../included/units/package/tree/postrm")),
 ];
 /// The path at which woodward's own packages install the binary.
 pub(crate) const PROGRAM: &str = "/usr/bin/woodward";
 pub(crate) const UNIT_DIR: &str = "usr/lib/systemd/system";
 
 /// The description of a package to build.
-pub struct Package {
+pub(crate) struct Package {
     /// `deb` or `rpm`.
     pub kind: &'static str,
     pub name: String,
@@ -70,7 +71,7 @@ pub struct Package {
 
 /// Builds the package in the directory `output`. Returns the exit code and the output of the
 /// packaging script.
-pub fn build(
+pub(crate) fn build(
     package: Package,
     rendered: &Rendered,
     output: &Path,
@@ -123,7 +124,7 @@ pub fn build(
     let list =
         |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     let is_native = rendered.rendering.units.iter().any(|unit| unit.name.ends_with(".target"));
-    let systemd = is_native.then_some(crate::units::Release::OLDEST);
+    let systemd = is_native.then_some(woodward_formats::units::Release::OLDEST);
     let needs = |open: &str, close: &str| {
         let woodward = woodward.map(|version| format!("woodward {open}>= {version}{close}"));
         let systemd = systemd.map(|release| format!("systemd {open}>= {release}{close}"));
@@ -314,7 +315,9 @@ fn fill_placeholders(
     text.replace("@NAME@", name)
         .replace(
             "@PROGRAM@",
-            &crate::units::escape::shell(&rendered.options.program.display().to_string()),
+            &woodward_formats::units::escape::shell(
+                &rendered.options.program.display().to_string(),
+            ),
         )
         .replace("@TREE@", &rendered.plan.tree.id)
         .replace("@TIMEOUT@", &format!("{}s", timeout.as_secs().max(1)))

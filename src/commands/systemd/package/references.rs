@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_model::plan::files::{SEPARATORS, normalize, written_paths};
+use woodward_model::plan::{WorkerPlan, for_each_string};
+
 use super::contents::Paths;
 use super::programs_of;
-use crate::plan::files::{SEPARATORS, normalize, written_paths};
-use crate::plan::{WorkerPlan, for_each_string};
 
 /// The paths that one service names, relative to the tree's directory. The empty path is that
 /// directory.

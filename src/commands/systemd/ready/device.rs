@@ -6,9 +6,9 @@
 
 use std::path::Path;
 
-use crate::os::sidecar::Manager;
-use crate::runtime::probes::readiness::device::{self, DeviceEvent};
-use crate::util::report::{Code, Failure};
+use woodward_host::os::sidecar::Manager;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::probes::readiness::device::{self, DeviceEvent};
 
 /// Follows the device, and returns the reason why it is gone.
 pub(super) async fn follow(path: &Path) -> Failure {

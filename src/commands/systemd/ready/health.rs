@@ -1,5 +1,5 @@
 //! Runs health checks for a service under systemd. woodward's own logic
-//! ([`crate::runtime::probes::health::watch`]) decides, and systemd's watchdog stops the service.
+//! ([`woodward_runtime::probes::health::watch`]) decides, and systemd's watchdog stops the service.
 //!
 //! ```text
 //! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY;
@@ -25,22 +25,22 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_formats::units::readiness::{RELIES_ON, STOP_SCRIPT};
+use woodward_host::os::cgroups::pressure;
+use woodward_host::os::{clock, sidecar};
+use woodward_host::record::format::{from_rfc3339, rfc3339};
+use woodward_host::record::view;
+use woodward_model::plan::probe_options::ProbeOptions;
+use woodward_model::plan::{Check, Health};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::secrets::hide;
+use woodward_runtime::probes::health::outage::DependencyOutage;
+use woodward_runtime::probes::health::watch::{StepContext, Watch, WatchAction};
+use woodward_runtime::probes::health::{LATE_AFTER, describe_failure};
+use woodward_runtime::probes::readiness::{LastObservation, NotReady, still_fresh};
+use woodward_runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 
 use super::probe::{Prober, probe_once};
-use crate::os::cgroups::pressure;
-use crate::os::{clock, sidecar};
-use crate::plan::probe_options::ProbeOptions;
-use crate::plan::{Check, Health};
-use crate::record::format::{from_rfc3339, rfc3339};
-use crate::record::view;
-use crate::runtime::probes::health::outage::DependencyOutage;
-use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
-use crate::runtime::probes::health::{LATE_AFTER, describe_failure};
-use crate::runtime::probes::readiness::{LastObservation, NotReady, still_fresh};
-use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
-use crate::units::readiness::{RELIES_ON, STOP_SCRIPT};
-use crate::util::report::print_stderr;
-use crate::util::secrets::hide;
 
 /// How much later than this process systemd's own watchdog timeout detects a hang.
 const LEEWAY: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@
 //! ExecStopPost=woodward ready --drain                 waits until the sidecar has forwarded the last output
 //! ```
 //!
-//! Probes ([`crate::runtime::probes::readiness`]) and health checks
-//! ([`crate::runtime::probes::health::watch`]) behave as they do in a tree. The modules [`probe`]
+//! Probes ([`woodward_runtime::probes::readiness`]) and health checks
+//! ([`woodward_runtime::probes::health::watch`]) behave as they do in a tree. The modules [`probe`]
 //! and [`health`] report their results to systemd.
 
 mod device;
@@ -28,14 +28,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use woodward_host::os::sidecar::{self, Manager, Passing, Process, Side, State};
+use woodward_model::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
+use woodward_model::plan::{Check, Health, Probe};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::quantities;
+use woodward_runtime::probes::readiness::FileStamp;
 
-use crate::os::sidecar::{self, Manager, Passing, Process, Side, State};
-use crate::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
-use crate::plan::{Check, Health, Probe};
-use crate::runtime::probes::readiness::FileStamp;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::spawn;
-use crate::util::values::quantities;
 use probe::Prober;
 
 /// How long `--drain` waits for the last output of a service that has exited.
@@ -56,7 +56,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 /// With a --health-... option, a helper process keeps checking the service and has
 /// systemd's watchdog stop it when it is unhealthy (NotifyAccess=all).
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     condition: ReadinessArgs,
     /// Fail if the service is not ready this long after its main process started
@@ -291,13 +291,13 @@ fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOpti
 }
 
 /// Runs the command in the mode that the arguments select.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     if args.drain {
         sidecar::drained(DRAIN_TIMEOUT);
         return Code::Done.into();
     }
     if let Some(path) = &args.device {
-        return crate::util::report::end(
+        return woodward_model::util::report::end(
             runtime().and_then(|runtime| Err(runtime.block_on(device::follow(path)))),
         );
     }
@@ -305,7 +305,7 @@ pub fn run(args: Args) -> ExitCode {
     let Args { condition, within, settle, checks, command, secret, external, .. } = args;
     let options = match probe_options(&condition, &checks) {
         Ok(options) => options,
-        Err(failure) => return crate::util::report::end(Err(failure)),
+        Err(failure) => return woodward_model::util::report::end(Err(failure)),
     };
 
     let probe = condition.probe();
@@ -328,7 +328,7 @@ pub fn run(args: Args) -> ExitCode {
     } else {
         run_command(prober, health, &command)
     };
-    crate::util::report::end(outcome.map(|()| Code::Done))
+    woodward_model::util::report::end(outcome.map(|()| Code::Done))
 }
 
 /// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind
@@ -451,7 +451,7 @@ fn run_sidecar(
         {
             let signalled = signalled.clone();
             spawn(async move {
-                crate::runtime::probes::readiness::newline(pipe).await;
+                woodward_runtime::probes::readiness::newline(pipe).await;
                 signalled.notify_one();
             });
         }
@@ -571,7 +571,7 @@ impl ProbePipes {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::os::own_process::runtime::long_lived()
+    woodward_host::os::own_process::runtime::long_lived()
         .map_err(|error| cannot("start the async runtime", &error))
 }
 

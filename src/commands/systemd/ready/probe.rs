@@ -4,17 +4,16 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-
-use crate::os::clock;
-use crate::os::sidecar::{self, Manager, Process};
-use crate::plan::Probe;
-use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
-use crate::record::format::span;
-use crate::runtime::probes::output::ProbeOutput;
-use crate::runtime::probes::readiness::{
+use woodward_host::os::clock;
+use woodward_host::os::sidecar::{self, Manager, Process};
+use woodward_host::record::format::span;
+use woodward_model::plan::Probe;
+use woodward_model::plan::probe_options::{ConfiguredProbe, ProbeOptions};
+use woodward_model::util::secrets::hide;
+use woodward_runtime::probes::output::ProbeOutput;
+use woodward_runtime::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, poll_until_ready,
 };
-use crate::util::secrets::hide;
 
 /// The tolerance when a process's start time is compared with a file's timestamp. The kernel counts
 /// the former in hundredths of a second and the latter in ticks.

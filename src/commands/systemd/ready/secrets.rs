@@ -1,11 +1,11 @@
 //! Collects the secrets in a readiness or health check, because `systemctl status` shows its text
 //! to every user.
 //!
-//! They are the values of variables with a secret name, and whatever [`crate::util::secrets`]
+//! They are the values of variables with a secret name, and whatever [`woodward_model::util::secrets`]
 //! recognises in the check's arguments. The output of a failed check may repeat them in any form.
 
-use crate::plan::{Health, Probe};
-use crate::tree::{is_secret_name, secrets_among};
+use woodward_model::plan::{Health, Probe};
+use woodward_model::tree::{is_secret_name, secrets_among};
 
 /// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists
 /// additional secret variables.
@@ -22,14 +22,14 @@ pub(super) fn collect(
         .filter(|(name, value)| is_secret_name(name) || named.contains(name) && value.len() >= 4);
     let mut secrets: Vec<String> = variables.map(|(_, value)| value).collect();
     secrets.retain(|secret| !secret.is_empty() && words.iter().any(|word| word.contains(secret)));
-    secrets.extend(crate::util::secrets::in_arguments(&words));
+    secrets.extend(woodward_model::util::secrets::in_arguments(&words));
     secrets
 }
 
 /// Masks a line that a check has printed. Any variable may come from an environment file, so all
 /// are treated so.
 pub(super) fn hide_in_output(line: &str) -> String {
-    crate::util::secrets::hide(&secrets_among(&variables().collect::<Vec<_>>()), line)
+    woodward_model::util::secrets::hide(&secrets_among(&variables().collect::<Vec<_>>()), line)
 }
 
 fn variables() -> impl Iterator<Item = (String, String)> {

@@ -1,14 +1,17 @@
 //! Renders the page of `woodward cluster status`: which nodes are alive, and where each group runs,
 //! since when and why.
 
+use woodward_host::record::analysis::condition::Condition;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::{compact, tenths};
+use woodward_server::cluster::store::etcd::{is_full, is_locked, is_separate};
+use woodward_server::cluster::survival::Answer;
+use woodward_server::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
+use woodward_server::control::cluster::status::{
+    self, Away, ClusterStatus, Node, Part, Seen, Word,
+};
+
 use super::style::{Colour, Style, WIDTH, blanks, indented, paragraph, width, wrap};
-use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
-use crate::cluster::survival::Answer;
-use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
-use crate::control::cluster::status::{self, Away, ClusterStatus, Node, Part, Seen, Word};
-use crate::record::analysis::condition::Condition;
-use crate::util::sort::StableSort;
-use crate::util::values::durations::{compact, tenths};
 
 /// The layout of a row: the start of the second column, the end of the third, and the start of the
 /// last.
@@ -19,7 +22,7 @@ const LAST_COLUMN_START: usize = 48;
 const DETAIL_INDENT: usize = 4;
 
 /// Renders the status page. Every line ends with a newline and fits in 80 columns.
-pub fn page(report: &ClusterReport, style: Style) -> String {
+pub(crate) fn page(report: &ClusterReport, style: Style) -> String {
     let status = &report.status;
     let mut out = header(report, style);
     let heading = |first: &str, second: &str, third: &str, last: &str| {
@@ -373,7 +376,7 @@ fn without_causes(text: &str, part: &Part) -> String {
 
 /// Returns a clause that explains why a group is not running although it has a node, or `None` if
 /// it is running as far as this node knows.
-pub fn why_not_running(status: &ClusterStatus, part: &Part) -> Option<String> {
+pub(crate) fn why_not_running(status: &ClusterStatus, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if status.engine.is_some() && status.term.is_none() {
         return Some("this node has no quorum, so run crm_mon -1 on another node".to_owned());

@@ -1,6 +1,7 @@
+use woodward_server::control::cluster::status::{MoveRequest, Probe};
+
 use super::super::tests::samples::{NOW, degraded_cluster, node, part};
 use super::*;
-use crate::control::cluster::status::{MoveRequest, Probe};
 
 fn assert_fits_width(page: &str) {
     let wide: Vec<&str> = page.lines().filter(|line| width(line) > WIDTH).collect();

@@ -10,14 +10,17 @@
 use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
 
+use woodward_host::record::analysis::condition::{
+    Condition, Conditions, Count, ProblemKind, Status,
+};
+use woodward_host::record::analysis::problems::{OpenProblem, Severity};
+use woodward_host::record::format::{self, is_within, leaf, span};
+use woodward_host::record::state::{Cause, ChildState, Hold};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::util::values::durations::{compact, remaining};
+use woodward_model::util::values::timestamps::Timestamp;
+
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
-use crate::record::analysis::condition::{Condition, Conditions, Count, ProblemKind, Status};
-use crate::record::analysis::problems::{OpenProblem, Severity};
-use crate::record::format::{self, is_within, leaf, span};
-use crate::record::state::{Cause, ChildState, Hold};
-use crate::record::view::{Kind, State};
-use crate::util::values::durations::{compact, remaining};
-use crate::util::values::timestamps::Timestamp;
 
 /// The position at which the `pid` column ends.
 const PID_END: usize = 35;
@@ -37,7 +40,7 @@ const UNLIMITED: usize = usize::MAX / 2;
 
 /// The input for formatting a status page.
 #[derive(Clone, Copy, Debug)]
-pub struct Page<'a> {
+pub(crate) struct Page<'a> {
     /// The rows of whole trees or of one subtree. Each supervisor precedes its children.
     pub rows: &'a [ChildState],
     /// The conditions of those rows.
@@ -68,7 +71,7 @@ pub struct Page<'a> {
 
 /// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds
 /// whole rows.
-pub fn columns() -> usize {
+pub(crate) fn columns() -> usize {
     if !std::io::stdout().is_terminal() {
         return UNLIMITED;
     }
@@ -81,7 +84,7 @@ pub fn columns() -> usize {
 
 /// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends
 /// with a newline.
-pub fn page(page: &Page<'_>) -> String {
+pub(crate) fn page(page: &Page<'_>) -> String {
     let mut out = tables(page);
     if let Some(footer) = page.footer() {
         out.push('\n');
@@ -115,7 +118,7 @@ fn subtrees(mut rows: &[ChildState]) -> Vec<&[ChildState]> {
 }
 
 /// Returns the colour in which a condition is displayed.
-pub fn colour(condition: Condition) -> Colour {
+pub(crate) fn colour(condition: Condition) -> Colour {
     match condition {
         Condition::Healthy => Colour::Green,
         Condition::Starting | Condition::Degraded => Colour::Yellow,
@@ -126,7 +129,7 @@ pub fn colour(condition: Condition) -> Colour {
 
 /// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would
 /// be misleading.
-pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
+pub(crate) fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
     let why = reason(row, now, zone);
     let labelled = || format!("{}: {}", verdict.condition.name(), clause(&verdict.reason));
     // A supervisor is degraded by its children, and their own rows give the reason.
@@ -208,13 +211,13 @@ pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String>
 }
 
 /// Turns a sentence into a clause that can follow a colon.
-pub fn clause(sentence: &str) -> String {
+pub(crate) fn clause(sentence: &str) -> String {
     let text = sentence.strip_suffix('.').unwrap_or(sentence);
     text.strip_prefix("It").map_or_else(|| text.to_owned(), |rest| format!("it{rest}"))
 }
 
 /// Describes a row's last change and what it is waiting for, in one clause.
-pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
+pub(crate) fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     let left = || row.next.map(|next| next.0.saturating_sub(now));
     let reason = row.reason.as_deref().unwrap_or_default();
 
@@ -321,7 +324,7 @@ pub(crate) fn as_listed(row: &ChildState) -> std::borrow::Cow<'_, ChildState> {
 }
 
 /// Like [`explain`], but never empty: `stopped by ana`, `restart in 2s: exit 1`, `up`.
-pub fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
+pub(crate) fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
     let why = explain(status, now, zone);
     match status.row.state {
         _ if status.verdict.condition == Condition::Unknown => "unknown".to_owned(),
@@ -332,7 +335,7 @@ pub fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
 }
 
 /// Describes a hold, such as `held by ana until 04:00: "mirror is being moved"`.
-pub fn held_by(held: &Hold, zone: i32) -> String {
+pub(crate) fn held_by(held: &Hold, zone: i32) -> String {
     let mut text = format!("held by {}", held.by);
     if let Some(Timestamp(until)) = held.until {
         text.push_str(" until ");
@@ -359,7 +362,7 @@ fn join_with_colon(doing: &str, what: &str) -> String {
 }
 
 /// Returns the symbol for a row and its color.
-pub fn styled_mark(status: Status<'_>, style: Style) -> (&'static str, Colour) {
+pub(crate) fn styled_mark(status: Status<'_>, style: Style) -> (&'static str, Colour) {
     let (unicode, ascii, colour) = mark(status);
     (if style.unicode { unicode } else { ascii }, colour)
 }

@@ -1,7 +1,8 @@
+use woodward_host::record::analysis::condition::{Report, RowFault};
+use woodward_host::record::state::samples;
+use woodward_host::record::view::{Held, Limit, Row};
+
 use super::*;
-use crate::record::analysis::condition::{Report, RowFault};
-use crate::record::state::samples;
-use crate::record::view::{Held, Limit, Row};
 
 /// 2026-11-21T03:13:20Z.
 const NOW: u64 = 1_795_230_800_000;

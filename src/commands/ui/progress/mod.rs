@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use woodward_engine::Exit;
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{EventData, External};
+use woodward_host::record::format::printable;
+use woodward_host::record::format::{self, about, leaf, parent};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::timestamps::Timestamp;
+use woodward_runtime::apply::What;
+use woodward_server::control::api::{Command, Step};
 
-use crate::control::api::{Command, Step};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{EventData, External};
-use crate::record::format::printable;
-use crate::record::format::{self, about, leaf, parent};
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::runtime::apply::What;
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
-use crate::util::report::{Code, Failure};
-use crate::util::values::timestamps::Timestamp;
 
 /// With this many milliseconds between a stop and a start, the time until readiness could be taken
 /// for a slow start.
@@ -163,7 +163,7 @@ impl ProgressPrinter {
                 String::new()
             }
             Step::Fact(fact)
-                if fact.part::<crate::record::events::typed::Notice<'_>>().port_taken =>
+                if fact.part::<woodward_host::record::events::typed::Notice<'_>>().port_taken =>
             {
                 self.has_taken_port = true;
                 format!("warning: {}\n", printable(&fact.text))

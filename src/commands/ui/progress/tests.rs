@@ -1,6 +1,7 @@
+use woodward_host::record::Line;
+use woodward_host::record::view::{Kind, Row};
+
 use super::*;
-use crate::record::Line;
-use crate::record::view::{Kind, Row};
 use serde_json::json;
 
 /// 2026-11-21T03:13:20Z.

@@ -11,9 +11,9 @@ mod tree;
 use std::fmt::Write;
 
 use super::style::width;
-pub use timeline::why;
+pub(crate) use timeline::why;
 #[cfg(feature = "full")]
-pub use tree::plan;
+pub(crate) use tree::plan;
 
 /// The space around the drawing. All lengths are in pixels.
 const MARGIN: usize = 20;

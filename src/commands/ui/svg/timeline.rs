@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use woodward_host::record::analysis::why::{FIRST_STEPS, Why};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::{clock_ms, day, leaf, span};
+
 use super::{MARGIN, Picture, small_width, text_width};
-use crate::record::analysis::why::{FIRST_STEPS, Why};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::{clock_ms, day, leaf, span};
 use crate::ui::style::{width, wrap};
 
 /// The width of the drawing, in characters and in pixels.
@@ -103,7 +104,7 @@ fn name(path: &str) -> String {
 }
 
 /// Draws an explanation.
-pub fn why(why: &Why) -> String {
+pub(crate) fn why(why: &Why) -> String {
     let mut picture = Picture::default();
     let mut y = paragraph(&mut picture, 0, MARGIN - 6, "bold", &why.answer);
     if let Some(cause) = why.facts.first() {

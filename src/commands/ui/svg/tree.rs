@@ -9,11 +9,11 @@ use std::time::Duration;
 use woodward_engine::spec::{
     Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor, predecessors,
 };
+use woodward_host::record::format::span;
+use woodward_model::plan::{Plan, outline};
+use woodward_model::util::sort::StableSort;
 
 use super::{MARGIN, Picture, small_width, text_width};
-use crate::plan::{Plan, outline};
-use crate::record::format::span;
-use crate::util::sort::StableSort;
 
 const BOX_HEIGHT: usize = 38;
 const ROW_HEIGHT: usize = 46;
@@ -66,7 +66,7 @@ struct Layout {
 
 /// Draws a tree: its supervisors with their strategies and restart limits, the start order, and the
 /// dependencies.
-pub fn plan(plan: &Plan) -> String {
+pub(crate) fn plan(plan: &Plan) -> String {
     let mut layout = Layout::default();
     layout.add(&plan.tree.id, describe_supervisor(&plan.tree.root), Some(&plan.tree.root), 0);
     let mut lefts = vec![MARGIN];

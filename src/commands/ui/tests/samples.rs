@@ -1,13 +1,13 @@
 //! Sample cluster statuses for the rendering tests.
 
-use crate::control::cluster::status::{
+use woodward_server::control::cluster::status::{
     Avoided, Candidate, ClusterStatus, Member, Node, Part, Seen, Term, Word,
 };
 
 /// 2026-11-21T03:13:20Z.
-pub const NOW: u64 = 1_795_230_800_000;
+pub(crate) const NOW: u64 = 1_795_230_800_000;
 
-pub fn node(name: &str, state: Seen, silent: Option<u64>, groups: &[&str]) -> Node {
+pub(crate) fn node(name: &str, state: Seen, silent: Option<u64>, groups: &[&str]) -> Node {
     Node {
         name: name.to_owned(),
         state,
@@ -23,7 +23,7 @@ pub fn node(name: &str, state: Seen, silent: Option<u64>, groups: &[&str]) -> No
     }
 }
 
-pub fn part(
+pub(crate) fn part(
     group: &str,
     node: Option<&str>,
     epoch: u64,
@@ -53,7 +53,7 @@ pub fn part(
 
 /// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no
 /// node can run integral.
-pub fn degraded_cluster() -> ClusterStatus {
+pub(crate) fn degraded_cluster() -> ClusterStatus {
     let candidate = |node: &str, why_not: &[&str]| Candidate {
         node: node.to_owned(),
         why_not: why_not.iter().map(|why| (*why).to_owned()).collect(),

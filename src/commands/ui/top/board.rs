@@ -5,16 +5,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-
-use crate::control::api::Command;
-use crate::plan::ChildPath;
-use crate::record::Line;
-use crate::record::analysis::condition::{Condition, RowCondition, Status};
-use crate::record::analysis::problems::OpenProblem;
-use crate::record::format::{is_within, leaf, parent};
-use crate::record::state::ChildState;
-use crate::record::view::Kind;
-use crate::util::sort::StableSort;
+use woodward_host::record::Line;
+use woodward_host::record::analysis::condition::{Condition, RowCondition, Status};
+use woodward_host::record::analysis::problems::OpenProblem;
+use woodward_host::record::format::{is_within, leaf, parent};
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::Kind;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::api::Command;
 
 /// The number of rows or lines that Page Up and Page Down move by.
 const PAGE: usize = 20;
@@ -43,7 +42,7 @@ q             quit";
 
 /// A child with its condition and resource usage.
 #[derive(Clone, Debug)]
-pub struct ChildRow {
+pub(crate) struct ChildRow {
     pub row: ChildState,
     pub verdict: RowCondition,
     /// The CPU usage in percent of one CPU, or `None` if it is not known yet.
@@ -65,7 +64,7 @@ impl ChildRow {
 
 /// The sort order of the children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
+pub(crate) enum Sort {
     /// Start order, with each supervisor above its children.
     Tree,
     Cpu,
@@ -74,7 +73,7 @@ pub enum Sort {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ActionKind {
+pub(crate) enum ActionKind {
     Command(Command),
     Why,
     Incidents,
@@ -92,7 +91,7 @@ impl ActionKind {
 
 /// What the user has requested for a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Action {
+pub(crate) struct Action {
     pub kind: ActionKind,
     /// The path of the child.
     pub path: String,
@@ -100,7 +99,7 @@ pub struct Action {
 
 /// The input mode, which determines what keys do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Keys move the selection and choose commands.
     Browsing,
     /// Keys are typed into a search.
@@ -115,7 +114,7 @@ pub enum Mode {
     Quit,
 }
 
-pub struct Board {
+pub(crate) struct Board {
     pub unicode: bool,
     pub children: Vec<ChildRow>,
     /// The error of a daemon that does not respond, in which case its rows are out of date.

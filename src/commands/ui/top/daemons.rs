@@ -8,22 +8,22 @@ use std::path::PathBuf;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Report, RowFault, Status};
+use woodward_host::record::analysis::problems::{OpenProblem, ProblemList};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_server::control::api::{ChildUsage, requests};
+use woodward_server::control::client;
+use woodward_server::control::offline::{self, LastKnown};
 
 use super::board::ChildRow;
 use super::{DaemonLocator, REFRESH_INTERVAL};
-use crate::control::api::{ChildUsage, requests};
-use crate::control::client;
-use crate::control::offline::{self, LastKnown};
-use crate::os::clock;
-use crate::record::analysis::condition::{Report, RowFault, Status};
-use crate::record::analysis::problems::{OpenProblem, ProblemList};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 /// A daemon's status and usage, the time of the response in microseconds, and its open problems.
 type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), Failure>;
 
-pub struct DaemonPoller<'p> {
+pub(crate) struct DaemonPoller<'p> {
     locator: &'p DaemonLocator,
     runtime: Runtime,
     /// The state of each daemon, by socket.
@@ -218,9 +218,10 @@ mod tests {
     use std::io::{Read, Write};
     use std::os::unix::net::UnixListener;
 
+    use woodward_host::record::view::blank;
+    use woodward_server::control::places::Host;
+
     use super::*;
-    use crate::control::places::Host;
-    use crate::record::view::blank;
 
     #[test]
     fn a_hung_daemon_does_not_delay_the_others() {

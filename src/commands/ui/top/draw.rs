@@ -5,16 +5,16 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Table, TableState};
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::{Condition, Count};
+use woodward_host::record::format::{line_clock, printable};
+use woodward_host::record::view::Kind;
+use woodward_model::util::values::durations::compact;
 
 use super::board::{Board, ChildRow, Mode, Sort};
-use crate::os::clock;
-use crate::record::analysis::condition::{Condition, Count};
-use crate::record::format::{line_clock, printable};
-use crate::record::view::Kind;
 use crate::ui::page;
 use crate::ui::problems;
 use crate::ui::style::{self, Colour};
-use crate::util::values::durations::compact;
 
 /// The most problems that are listed below the table of all services.
 const MAX_PINNED: usize = 3;
@@ -27,7 +27,7 @@ const COLUMNS: [(&str, usize, usize); 5] =
 const REASON_WIDTH: usize = 20;
 const WIDE: usize = 60;
 
-pub fn draw(frame: &mut Frame<'_>, board: &Board) {
+pub(crate) fn draw(frame: &mut Frame<'_>, board: &Board) {
     let foot = bottom_lines(board, frame.area().width.into());
     let [head, body, foot_area] = Layout::vertical([
         Constraint::Length(1),
@@ -135,7 +135,7 @@ fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
 /// are named.
 fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
     let zone = clock::zone(clock::wall());
-    let text = |line: &crate::record::Line| {
+    let text = |line: &woodward_host::record::Line| {
         let name = line.path.strip_prefix(path).and_then(|below| below.strip_prefix('/'));
         let name = name.map(|name| format!("{name}  ")).unwrap_or_default();
         format!(
@@ -363,11 +363,11 @@ fn format_size(bytes: u64) -> String {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
+    use woodward_host::record::analysis::condition::{ProblemKind, RowCondition, RowFault};
+    use woodward_host::record::analysis::problems::OpenProblem;
+    use woodward_host::record::state::ChildState;
 
     use super::*;
-    use crate::record::analysis::condition::{ProblemKind, RowCondition, RowFault};
-    use crate::record::analysis::problems::OpenProblem;
-    use crate::record::state::ChildState;
 
     #[test]
     fn unknown_cpu_usage_sums_to_zero() {

@@ -25,16 +25,16 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
+use woodward_host::record::Line;
+use woodward_host::record::analysis::problems::OpenProblem;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::client::Client;
+use woodward_server::control::places::Host;
+use woodward_server::control::target::{self, Target};
 
 use self::board::{Action, Board, ChildRow, Mode};
 use self::daemons::DaemonPoller;
 use super::style::Style;
-use crate::control::client::Client;
-use crate::control::places::Host;
-use crate::control::target::{self, Target};
-use crate::record::Line;
-use crate::record::analysis::problems::OpenProblem;
-use crate::util::report::{Code, Failure};
 
 /// The time between two polls of the daemons.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

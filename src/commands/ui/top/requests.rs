@@ -1,16 +1,17 @@
 //! The requests that `top` makes on behalf of the user. Each blocks, so it runs on a thread of its
 //! own.
 
+use woodward_host::os::clock;
+use woodward_host::record::Line;
+use woodward_host::record::format::{is_within, parent};
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::actions;
+use woodward_server::control::api::{Command, Impact, Request, Step, requests};
+
 use super::DaemonLocator;
 use super::board::{Action, ActionKind};
-use crate::control::actions;
-use crate::control::api::{Command, Impact, Request, Step, requests};
-use crate::os::clock;
-use crate::record::Line;
-use crate::record::format::{is_within, parent};
 use crate::ui::incidents;
 use crate::ui::style::Style;
-use crate::util::report::{Code, Failure};
 
 /// The number of lines that are fetched for the log pane.
 const LOG_LINES: usize = 100;
@@ -29,7 +30,7 @@ fn get<R: Request<Response: serde::de::DeserializeOwned>>(
 }
 
 /// Performs an action and returns its result. That is one line, except for `why` and `incidents`.
-pub fn perform(locator: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
+pub(crate) fn perform(locator: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
     let text = match action.kind {
         ActionKind::Why => {
             let zone = clock::zone(clock::wall());
@@ -80,13 +81,13 @@ fn send(locator: &DaemonLocator, command: Command, asked: &str) -> Result<String
 }
 
 /// Returns the last output of a child and of everything below it.
-pub fn last_lines(locator: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
+pub(crate) fn last_lines(locator: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
     get(locator, path, |path| requests::Logs { n: Some(LOG_LINES), ..requests::Logs::of(path) })
         .map_err(|problem| problem.message)
 }
 
 /// Describes what a start, a stop or a restart would do, such as interrupting other services.
-pub fn consequences(locator: &DaemonLocator, action: &Action) -> String {
+pub(crate) fn consequences(locator: &DaemonLocator, action: &Action) -> String {
     let ActionKind::Command(command) = action.kind else { return String::new() };
     match (check_offered(locator, command, &action.path), command) {
         (Err(problem), _) => return problem.message,

@@ -14,34 +14,34 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_host::record::analysis::condition::{Report, Status};
+use woodward_host::record::analysis::problems::OpenProblem;
+use woodward_host::record::analysis::tally::Restarted;
+use woodward_host::record::format::from_rfc3339;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::{Health, Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn;
+use woodward_server::cluster::survival::Answer;
+use woodward_server::control::api::{ChannelStatus, ChildUsage, Daemon, RevisionEntry, requests};
+use woodward_server::control::client::{self, Answers, Connections, Endpoint};
+use woodward_server::control::cluster::condition::ClusterReport;
+use woodward_server::control::cluster::status::{Part, Seen};
 
 use super::problems::{AllProblems, InTree};
-use crate::cluster::survival::Answer;
-use crate::control::api::{ChannelStatus, ChildUsage, Daemon, RevisionEntry, requests};
-use crate::control::client::{self, Answers, Connections, Endpoint};
-use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::status::{Part, Seen};
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::{Report, Status};
-use crate::record::analysis::problems::OpenProblem;
-use crate::record::analysis::tally::Restarted;
-use crate::record::format::from_rfc3339;
-use crate::record::state::ChildState;
-use crate::record::view::{Health, Kind, State};
-use crate::util::report::Failure;
-use crate::util::task::spawn;
 pub(crate) use write::Format;
 use write::MetricsWriter;
 
 /// The HTTP content type of the output of [`text`].
-pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// How long to wait for a daemon. It is half of the default scrape timeout of Prometheus.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The responses of this host's daemons.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub(crate) struct Told {
     /// The data of each daemon that responded.
     pub all: Vec<DaemonAnswer>,
     /// Why the other daemons did not respond, one line each.
@@ -58,7 +58,7 @@ impl Told {
 
 /// The data that one daemon reported.
 #[derive(Clone, Debug)]
-pub struct DaemonAnswer {
+pub(crate) struct DaemonAnswer {
     daemon: Daemon,
     report: Report,
     problems: AllProblems,
@@ -69,7 +69,7 @@ pub struct DaemonAnswer {
 }
 
 /// Queries one daemon for all data that the metrics need.
-pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Failure> {
+pub(crate) async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Failure> {
     let connections = Connections::default();
     let socket = &endpoint.socket;
     let report = connections.call(socket, requests::Status::default()).await?;
@@ -92,7 +92,7 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Failure> {
 
 /// Queries all daemons concurrently. A daemon that hangs or has exited does not affect the results
 /// of the others.
-pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
+pub(crate) async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
     let ask = |endpoint: Endpoint| async move {
         match timeout(TIMEOUT, read(&endpoint)).await {
             Ok(answer) => answer,

@@ -1,7 +1,8 @@
 //! Tests the metrics text for given daemon responses.
 
+use woodward_model::util::report::Code;
+
 use super::*;
-use crate::util::report::Code;
 
 pub(in crate::web) fn text(reading: &Told) -> String {
     text_with_absent(reading, &Report::default(), Format::Openmetrics)

@@ -1,10 +1,11 @@
 //! The lines that all native units have in common, and their order.
 
+use woodward_model::util::sort::StableSort;
+
 use crate::units::{Options, Section, Unit};
-use crate::util::sort::StableSort;
 
 /// Adds `Description=` and `SourcePath=`.
-pub fn add_description(unit: &mut Unit, text: &str, options: &Options) {
+pub(crate) fn add_description(unit: &mut Unit, text: &str, options: &Options) {
     unit.set(
         Section::Unit,
         "Description",
@@ -39,7 +40,7 @@ const LEADING_KEYS: &[&str] = &[
 
 /// Moves the description and the commands to the top of their sections. Lines with the same key
 /// keep their order.
-pub fn sort_lines(unit: &mut Unit) {
+pub(crate) fn sort_lines(unit: &mut Unit) {
     let rank =
         |key: &str| LEADING_KEYS.iter().position(|leading| *leading == key).unwrap_or(usize::MAX);
 

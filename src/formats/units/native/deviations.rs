@@ -7,7 +7,7 @@ use super::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Deviates, Deviation, Options, Scope, escape};
 
 /// Returns the deviations of one node.
-pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Deviates> {
+pub(crate) fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Deviates> {
     let mut found = Vec::new();
     let mut report = |deviation, text: String| {
         found.push(Deviates { deviation, path: layout.nodes[at].path.clone(), text });

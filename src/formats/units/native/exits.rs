@@ -15,10 +15,10 @@ use super::worker::{CLEAN_SIGNALS, format_status, stop_status};
 use crate::units::{Options, Section, Unit, escape};
 
 /// The argument of `units ended` that marks the line of an essential service.
-pub(crate) const ESSENTIAL: &str = "essential";
+pub const ESSENTIAL: &str = "essential";
 
 /// Adds the lines that stop the supervisor or the tree after a child's final exit.
-pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+pub(crate) fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
     let mut line = |ended: NodeIndex, others: &[NodeIndex], key, rule| {
@@ -47,7 +47,7 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
 
 /// Adds the line that reports a failure after which systemd does not restart a worker, so that no
 /// admission would notice it.
-pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+pub(crate) fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = node.kind else { return };
     let Some(parent) = node.parent else { return };
@@ -69,7 +69,12 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
 
 /// Adds the line that closes a service's sockets after a stop or a final exit, so that no client
 /// starts it again.
-pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+pub(crate) fn add_socket_closing(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    options: &Options,
+    unit: &mut Unit,
+) {
     let node = &layout.nodes[at];
     let Some(parent) = node.parent else { return };
     if unit.values(Section::Service, "Sockets").next().is_none() {

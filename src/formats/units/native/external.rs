@@ -7,14 +7,15 @@
 
 use std::borrow::Cow;
 
+use woodward_model::plan::{Plan, Probe, WorkerPlan, external};
+
 use super::supervisor::PLACEHOLDER;
-use crate::plan::{Plan, Probe, WorkerPlan, external};
 use crate::units::readiness::DEVICE;
 use crate::units::{Error, Options};
 
 /// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that
 /// child's supervisor.
-pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
+pub(crate) fn refuse_providers(plan: &Plan) -> Result<(), Error> {
     let Some(worker) = plan.workers.iter().find(|it| external::provider(it).is_some()) else {
         return Ok(());
     };
@@ -24,7 +25,7 @@ pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
 }
 
 /// Returns the plan with the command of its unit if it is that of an external child.
-pub fn with_command<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
+pub(crate) fn with_command<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
     let Some(external) = &plan.external else { return Cow::Borrowed(plan) };
     let (command, ready) = match &external.device {
         Some(path) => (

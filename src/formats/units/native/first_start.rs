@@ -13,10 +13,10 @@ use super::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Options, Section, Unit};
 
 /// The argument that marks a line as recording readiness for `initial_start`.
-pub const UP: &str = "initial_start";
+pub(crate) const UP: &str = "initial_start";
 
 /// Adds the lines that detect and handle a worker's failed first start.
-pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+pub(crate) fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
     if !matches!(node.kind, NodeKind::Worker(_)) || !fails_on_first_start(supervisor) {

@@ -10,7 +10,7 @@
 //! * `NAME.follow.service` runs while such a dependency is down, and then restarts or stops the
 //!   follower.
 //!
-//! `tools/systemd/admission/following.rs` has their commands.
+//! `commands/systemd/admission/following.rs` has their commands.
 
 use super::layout::{Layout, NodeIndex, NodeKind};
 use super::{common, gate, order};
@@ -20,19 +20,19 @@ use crate::units::{Error, Options, Section, Unit, escape, slices};
 pub(crate) const KEY: &str = "restart_with";
 /// The key in a follower's `[Unit]` section that names its dependencies for woodward. systemd
 /// ignores it.
-pub(crate) const RESTART_WITH: &str = "X-RestartWith";
+pub const RESTART_WITH: &str = "X-RestartWith";
 /// The flag of a follower's admission command.
-pub(crate) const FLAG: &str = "--has-link";
+pub const FLAG: &str = "--has-link";
 /// The beginning of an argument that names a dependency which is an external child.
-pub(crate) const EXTERNAL: &str = "external=";
+pub const EXTERNAL: &str = "external=";
 
 /// Returns the name of a follower's link.
-pub(crate) fn link_name(follower: &str) -> String {
+pub fn link_name(follower: &str) -> String {
     name_with(follower, "link")
 }
 
 /// Returns the name of the unit that acts for a follower while a dependency is down.
-pub(crate) fn watcher_name(follower: &str) -> String {
+pub fn watcher_name(follower: &str) -> String {
     name_with(follower, "follow")
 }
 

@@ -47,10 +47,10 @@ const UNTIL_READY: &str = "--trial-until-ready";
 /// The flag of an admission whose exit status systemd ignores, and that of the command which
 /// verifies it.
 const VERIFIED: &str = "--verified-later";
-pub(crate) const VERIFY: &str = "--verify";
+pub const VERIFY: &str = "--verify";
 
 /// The arguments of the admission command that follow the unit's name.
-pub(crate) struct Admission {
+pub struct Admission {
     pub terms: Terms,
     pub waits: Vec<Wait>,
     /// The exit status that skips the start. systemd would start the service after any status that
@@ -95,7 +95,7 @@ impl Admission {
 }
 
 /// Adds the admission check to a child's unit.
-pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+pub(crate) fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
     let above = &layout.nodes[parent];
     let rule = "the unit does not start while its supervisor is down, and logs the reason";
@@ -164,7 +164,12 @@ pub(super) fn skip_option(worker: &Worker) -> Option<String> {
 }
 
 /// Adds the lines that an anchor needs when its supervisor gives up.
-pub fn of_anchor(node: &Node<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
+pub(crate) fn of_anchor(
+    node: &Node<'_>,
+    supervisor: &Supervisor,
+    options: &Options,
+    unit: &mut Unit,
+) {
     let mut words = Vec::new();
     if supervisor.strategy == Strategy::SimpleOneForOne {
         words.push("pool".to_owned());
@@ -199,7 +204,7 @@ pub fn of_anchor(node: &Node<'_>, supervisor: &Supervisor, options: &Options, un
 
 /// Formats the command line `woodward units COMMAND STATE WORDS`, where `STATE` is this
 /// supervisor's state directory.
-pub fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -> String {
+pub(crate) fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -> String {
     let prefix = if options.scope == Scope::System { "+" } else { "" };
     let program = options.program.display().to_string();
     let command = escape::command(prefix, &[&*program, "units", verb]);
@@ -219,7 +224,7 @@ fn terms(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor) -> Terms {
 }
 
 /// Returns a child's backoff, or `None` if it has no delay or is never restarted.
-pub fn backoff<'p>(node: &Node<'p>) -> Option<&'p Backoff> {
+pub(crate) fn backoff<'p>(node: &Node<'p>) -> Option<&'p Backoff> {
     let child =
         node.child.filter(|child| child.restart != Restart::Temporary && !node.runs_once())?;
     child.backoff.as_ref().filter(|backoff| !backoff.first.min(backoff.max).is_zero())

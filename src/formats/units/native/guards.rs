@@ -9,10 +9,10 @@ use crate::units::{Unit, escape};
 
 /// The end of the name of the file that marks a unit as down for good, in its supervisor's state
 /// directory.
-pub(crate) const PARKED: &str = ".parked";
+pub const PARKED: &str = ".parked";
 /// The end of the name of the file that marks the run of a job as refused, beside the state
 /// directories.
-pub(crate) const MISSED: &str = ".missed";
+pub const MISSED: &str = ".missed";
 
 const IF_RUNNING: &str = r#"[ -z "$MAINPID" ] || exec "$@""#;
 /// Without an `EXIT_CODE`, a success is a stop during the backoff. `$0` is the file that marks a

@@ -11,16 +11,16 @@ use std::time::Duration;
 use woodward_engine::spec::{
     self, AutoShutdown, Child, Children, Kind, Order, Restart, Strategy, Supervisor,
 };
+use woodward_model::plan::{ChildPath, Plan};
 
-use crate::plan::{ChildPath, Plan};
 use crate::units::Options;
 use crate::units::names::Names;
 
 /// The index of a node in a [`Layout`].
-pub type NodeIndex = usize;
+pub(crate) type NodeIndex = usize;
 
 /// A flattened tree.
-pub struct Layout<'p> {
+pub(crate) struct Layout<'p> {
     /// The nodes in start order, the root first.
     pub nodes: Vec<Node<'p>>,
     /// The timeout for stopping the whole tree.
@@ -32,7 +32,7 @@ pub struct Layout<'p> {
 }
 
 /// A child of the tree, or its root.
-pub struct Node<'p> {
+pub(crate) struct Node<'p> {
     /// The path from the root.
     pub path: String,
     /// The name of the node's unit without its type suffix.
@@ -64,7 +64,7 @@ pub struct Node<'p> {
 
 /// The kind of a node.
 #[derive(Clone, Copy)]
-pub enum NodeKind<'p> {
+pub(crate) enum NodeKind<'p> {
     /// A supervisor, whose unit is an anchor.
     Supervisor(&'p Supervisor),
     /// A worker, whose unit is a service.

@@ -5,13 +5,14 @@
 //! unit cannot create a missing directory. systemd would also create the file readable by all
 //! users. It reads `LoadCredential=` just as early, and follows all links.
 
+use woodward_model::plan::WorkerPlan;
+
 use super::common;
-use crate::plan::WorkerPlan;
 use crate::units::{Options, Scope, Section, Unit, escape, service, slices, template};
 
 /// Returns the unit that prepares the files of `service`, if it has any, and makes `service`
 /// require it.
-pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<Unit> {
+pub(crate) fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<Unit> {
     let files = service::files_opened_by_systemd(plan);
     let checks_credentials = options.scope == Scope::System && !plan.credentials.is_empty();
     if files.is_empty() && !checks_credentials {

@@ -32,15 +32,15 @@ mod deviations;
 mod exits;
 mod external;
 mod first_start;
-pub(crate) mod followers;
+pub mod followers;
 pub mod gate;
-pub(crate) mod guards;
+pub mod guards;
 mod layout;
 mod log_files;
 pub(crate) mod optional;
 mod order;
-pub(crate) mod plain;
-pub(crate) mod reserved_variables;
+pub mod plain;
+pub mod reserved_variables;
 pub(super) mod restart_options;
 pub(crate) mod retry;
 mod shared_sockets;
@@ -50,20 +50,21 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 mod timer;
-pub(crate) mod waits;
+pub mod waits;
 mod worker;
 
-pub(crate) use exits::ESSENTIAL;
-pub use first_start::UP;
+pub use exits::ESSENTIAL;
+pub(crate) use first_start::UP;
 pub(super) use supervisor::PLACEHOLDER;
-pub(crate) use worker::{START_BURST, START_INTERVAL};
+pub use worker::{START_BURST, START_INTERVAL};
+
+use woodward_model::plan::Plan;
 
 use super::{Error, Options, Rendering, Unit, sockets, template};
-use crate::plan::Plan;
 use layout::{Layout, NodeIndex, NodeKind};
 
 /// Renders a tree as native units.
-pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
+pub(crate) fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     render_part(plan, plan, options)
 }
 

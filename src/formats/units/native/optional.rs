@@ -5,10 +5,10 @@
 //! for one, unless it has to wait for that external child anyway.
 
 use woodward_engine::spec::Order;
+use woodward_model::plan::Plan;
 
 use super::layout::{Layout, NodeIndex, NodeKind};
 use super::order::subtree_units;
-use crate::plan::Plan;
 
 /// The key in `[Unit]` that names the siblings in `optional_after` which `After=` leaves out.
 /// systemd ignores it, and `units import` reads it.

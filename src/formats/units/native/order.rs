@@ -17,11 +17,11 @@
 //! they represent, so that they have a job whenever ordering matters.
 
 use woodward_engine::spec::{Order, Strategy};
+use woodward_model::util::sort::StableSort;
 
 use super::layout::{Layout, NodeIndex, NodeKind};
 use super::{common, optional};
 use crate::units::{Options, Section, Unit};
-use crate::util::sort::StableSort;
 
 /// The number of children in one row of a long list.
 const ROW_LENGTH: usize = 32;
@@ -29,7 +29,7 @@ const ROW_LENGTH: usize = 32;
 const MAX_LISTED_DESCENDANTS: usize = 8;
 
 /// Adds a node's `After=` and `Before=` lines.
-pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
+pub(crate) fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let mut before = Vec::new();
     for &step in node.ancestors.iter().chain([&at]) {
@@ -85,7 +85,7 @@ fn add_optional_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
 }
 
 /// Returns a supervisor's ordering targets.
-pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Unit> {
+pub(crate) fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Unit> {
     let node = &layout.nodes[at];
     let NodeKind::Supervisor(supervisor) = node.kind else { return Vec::new() };
 
@@ -201,7 +201,7 @@ fn has_target(layout: &Layout<'_>, at: NodeIndex) -> bool {
 
 /// Returns the units that represent a node and its descendants. Templates are left out, because
 /// they cannot be named in a dependency.
-pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
+pub(crate) fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
     let node = &layout.nodes[at];
     match node.kind {
         NodeKind::Supervisor(_) if has_target(layout, at) => {
@@ -231,7 +231,7 @@ fn row_name(layout: &Layout<'_>, at: NodeIndex, n: usize) -> String {
 }
 
 /// Returns the names of a supervisor's targets, separated by spaces.
-pub fn target_names(layout: &Layout<'_>, at: NodeIndex) -> String {
+pub(crate) fn target_names(layout: &Layout<'_>, at: NodeIndex) -> String {
     let rows = rows(layout, at).count();
     let rows = (0..rows.saturating_sub(1)).map(|n| row_name(layout, at, n));
     let own = has_target(layout, at).then(|| format!("{}.target", layout.nodes[at].stem));
@@ -242,7 +242,7 @@ pub fn target_names(layout: &Layout<'_>, at: NodeIndex) -> String {
 ///
 /// They are all workers in the predecessors of the node and of its ancestors. Under listed order,
 /// predecessors count only with `rest_for_one` and `one_for_all`.
-pub fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
+pub(crate) fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     let mut found = Vec::new();
     for &step in layout.nodes[at].ancestors.iter().chain([&at]) {
         let relies = layout.supervisor_of(step).is_some_and(|(_, above)| match above.order {

@@ -6,26 +6,27 @@
 //! expects from systemd. The unit therefore has those under other names, and each of the service's
 //! own commands runs through `woodward units service-environment`, which restores the names.
 
-use crate::plan::files;
-use crate::plan::{Sandbox, WorkerPlan};
-use crate::tree::packaged::DIGEST_VARIABLE;
+use woodward_model::plan::files;
+use woodward_model::plan::{Sandbox, WorkerPlan};
+use woodward_model::tree::packaged::DIGEST_VARIABLE;
+
 use crate::units::{Options, Scope, Unit, escape};
 
 /// The prefix of a reserved variable's name in a unit.
-pub(crate) const PREFIX: &str = "WOODWARD_SERVICE_";
+pub const PREFIX: &str = "WOODWARD_SERVICE_";
 /// The flag with which `woodward units environment` renames the reserved variables.
-pub(crate) const RENAME_FLAG: &str = "--rename-reserved";
+pub const RENAME_FLAG: &str = "--rename-reserved";
 /// The command that restores the names.
-pub(crate) const WRAPPER: &str = "service-environment";
+pub const WRAPPER: &str = "service-environment";
 /// The variables of systemd that root's helpers keep.
-pub(crate) const FROM_SYSTEMD: [&str; 6] =
+pub const FROM_SYSTEMD: [&str; 6] =
     ["EXIT_CODE", "EXIT_STATUS", "JOURNAL_STREAM", "MANAGERPID", "NOTIFY_SOCKET", "SERVICE_RESULT"];
 
 /// The characters that can precede the program in a generated command line.
 const COMMAND_PREFIXES: [char; 3] = ['-', ':', '+'];
 
 /// Returns whether a variable has an effect on a helper that discards its environment.
-pub(crate) fn is_reserved(name: &str) -> bool {
+pub fn is_reserved(name: &str) -> bool {
     let is_read_early =
         ["LD_", "GLIBC_", "MALLOC_", "WOODWARD_"].iter().any(|start| name.starts_with(start));
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use woodward_engine::account::Terms;
 use woodward_engine::spec::{Backoff, Exhausted, Limit};
-
-use crate::util::values::durations::show;
-use crate::util::values::quantities;
+use woodward_model::util::values::durations::show;
+use woodward_model::util::values::quantities;
 
 /// Returns the options for these settings.
 pub(in crate::units) fn format(terms: &Terms) -> Vec<String> {

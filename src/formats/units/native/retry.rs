@@ -1,6 +1,6 @@
 //! Renders the template that retries a service whose processes systemd cannot set up, for example
 //! because its user or working directory is missing, its mount has failed, or the address of its
-//! socket is in use. `tools/systemd/admission/launch.rs` explains how it works.
+//! socket is in use. `commands/systemd/admission/launch.rs` explains how it works.
 
 use super::layout::Layout;
 use super::{common, gate};

@@ -3,8 +3,9 @@
 
 use std::collections::HashSet;
 
+use woodward_model::plan::Plan;
+
 use super::layout::{Layout, NodeKind};
-use crate::plan::Plan;
 use crate::units::Error;
 
 /// Fails if a service shares a socket with another instance.

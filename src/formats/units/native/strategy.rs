@@ -15,7 +15,7 @@ use super::layout::{Layout, Node, NodeIndex};
 use crate::units::{Section, Unit};
 
 /// Adds a node's `PartOf=` lines.
-pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
+pub(crate) fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let restarted_by = layout.restarted_by(at);
     if node.parent.is_none() {

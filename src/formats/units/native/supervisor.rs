@@ -11,7 +11,7 @@ use super::{common, gate, worker};
 use crate::units::{Options, Scope, Section, Unit, slices, supervised};
 
 /// The command of a unit that has nothing to run.
-pub const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
+pub(crate) const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
 /// The system calls that `sleep` needs.
 const SLEEP_SYSCALLS: &str =
     "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
@@ -39,7 +39,7 @@ pub(super) fn add_install_sections(layout: &Layout<'_>, at: NodeIndex, units: &m
 
 /// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that
 /// come from its parent.
-pub fn anchor(
+pub(crate) fn anchor(
     layout: &Layout<'_>,
     at: NodeIndex,
     supervisor: &Supervisor,

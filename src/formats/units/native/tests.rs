@@ -3,8 +3,9 @@
 
 use std::path::PathBuf;
 
+use woodward_model::tree;
+
 use super::*;
-use crate::tree;
 use crate::units::{Mode, Release, Scope, Section};
 
 /// Renders a tree with OTP's defaults. `children` is the rest of the tree file.

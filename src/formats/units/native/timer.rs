@@ -7,18 +7,18 @@
 use std::time::Duration;
 
 use woodward_engine::spec::{Order, Worker};
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
 
 use super::layout::{Layout, Node, NodeIndex};
 use super::{common, gate, log_files, order, worker};
-use crate::plan::WorkerPlan;
-use crate::plan::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
 use crate::units::{self, Deviates, Deviation, Options, Rendering, Section, Unit, escape};
 
 /// The first release of systemd that can skip a due time while the service runs.
 const DEFERS_SINCE: u32 = 257;
 
 /// Renders the service and the timer of a job.
-pub fn render(
+pub(crate) fn render(
     layout: &Layout<'_>,
     at: NodeIndex,
     (spec, plan, schedule): (&Worker, &WorkerPlan, &Schedule),

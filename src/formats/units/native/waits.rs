@@ -13,7 +13,7 @@ use super::layout::{Layout, NodeIndex, NodeKind};
 
 /// The condition that a sibling must meet before a child starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub enum Rule {
     /// The sibling is in the child's `after` list, and must be up.
     After,
     /// The sibling is earlier in the child's restart group, or is an earlier one-shot that must
@@ -33,7 +33,7 @@ pub(crate) enum Rule {
 
 /// A sibling's unit and the condition that it must meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wait {
+pub struct Wait {
     pub rule: Rule,
     /// With [`Rule::Blame`], this can be several units, separated by commas. One of them is
     /// enough.
@@ -74,7 +74,7 @@ impl Display for Wait {
 
 /// Returns the siblings that a node waits for. Each of those waits for its own predecessors, so the
 /// list is short.
-pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
+pub(crate) fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
     let (Some(child), Some((parent, supervisor))) = (node.child, layout.supervisor_of(at)) else {
         return Vec::new();
@@ -158,7 +158,7 @@ pub(super) fn is_step(layout: &Layout<'_>, at: NodeIndex) -> bool {
 /// The units cannot tell cause from effect under `one_for_all`, where the failure also stops the
 /// dependencies. Those are left out. The instances of `each` form one dependency, unless the node
 /// names them itself.
-pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
+pub(crate) fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
     // A failure that is charged to a dependency would be restarted despite any limit.
     if node.runs_once() || matches!(node.kind, NodeKind::Worker(worker) if worker.is_external()) {

@@ -12,24 +12,24 @@
 use std::time::Duration;
 
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
+use woodward_model::util::values::quantities;
 
 use crate::units::{Section, Unit, escape};
-use crate::util::values::quantities;
 
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
-pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
+pub(crate) const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
 
 /// systemd's start limit, which ends the restarts if the admission command cannot run. The interval
 /// is short, because systemd also refuses an operator's start until it has passed.
-pub(crate) const START_BURST: usize = 8;
-pub(crate) const START_INTERVAL: Duration = Duration::from_secs(3);
+pub const START_BURST: usize = 8;
+pub const START_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The key in `[X-Woodward]` that tells the importer which status the tree file has not listed.
 pub(super) const STOP_STATUS: &str = "StopStatus";
 
 /// Adds the lines that decide when a worker restarts.
-pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
+pub(crate) fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     add_restart_lines(child.restart, unit);
     if worker.oneshot {
         unit.set(
@@ -126,7 +126,7 @@ pub(super) fn stop_status(child: &Child, worker: &Worker) -> Option<Status> {
 
 /// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the
 /// admission command waits for the backoff.
-pub fn add_restart_lines(restart: Restart, unit: &mut Unit) {
+pub(crate) fn add_restart_lines(restart: Restart, unit: &mut Unit) {
     let (value, rule) = match restart {
         Restart::Permanent => ("always", "a permanent child is restarted after every exit"),
         Restart::Transient => {
@@ -157,7 +157,7 @@ pub fn add_restart_lines(restart: Restart, unit: &mut Unit) {
 }
 
 /// Formats an exit status in systemd's syntax: a number or a signal name.
-pub fn format_status(status: Status) -> String {
+pub(crate) fn format_status(status: Status) -> String {
     match status {
         Status::Code(code) => code.to_string(),
         Status::Signal(number) if (quantities::SIGRTMIN..=64).contains(&number) => {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::graph::Edge;
 
 /// The mutual exclusions among the units of a graph.
-pub struct Exclusion {
+pub(crate) struct Exclusion {
     /// For each unit: itself, the units that it requires, and the unit that pulls it in if there
     /// is only one.
     companions: Vec<BTreeSet<usize>>,

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Duration;
 
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+
 use super::super::release::Release;
 use super::exclusion::Exclusion;
 use super::host::Host;
 use super::load::{Loaded, SearchPath};
 use super::text::Assignment;
 use super::values::{self, INFINITY};
-use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// A set of units and the dependencies between them.
 #[derive(Debug)]
@@ -103,17 +104,17 @@ pub struct Service {
     pub delay: Duration,
     /// Whether `RestartMode=direct` is in effect, so that dependents are not affected by a
     /// restart.
-    pub direct: bool,
+    pub(crate) direct: bool,
     /// `RemainAfterExit=`.
-    pub remains: bool,
+    pub(crate) remains: bool,
     /// The start limit as burst and interval, or `None` if there is no limit.
     pub limit: Option<(u32, Duration)>,
     /// Whether the unit sets a start limit explicitly.
-    pub limit_said: bool,
+    pub(crate) limit_said: bool,
 }
 
 /// The `[Unit]` keys that name other units.
-pub const DEPENDENCIES: &[&str] = &[
+pub(crate) const DEPENDENCIES: &[&str] = &[
     "Wants",
     "Requires",
     "Requisite",
@@ -133,7 +134,7 @@ pub const DEPENDENCIES: &[&str] = &[
 ];
 
 /// The values of `Type=`, each with the release that introduced it.
-pub const TYPES: &[(&str, u32)] = &[
+pub(crate) const TYPES: &[(&str, u32)] = &[
     ("simple", 0),
     ("exec", 240),
     ("forking", 0),
@@ -145,7 +146,7 @@ pub const TYPES: &[(&str, u32)] = &[
 ];
 
 /// Values of `Restart=`.
-pub const RESTARTS: &[&str] =
+pub(crate) const RESTARTS: &[&str] =
     &["no", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort", "always"];
 
 impl UnitGraph {
@@ -188,7 +189,7 @@ impl UnitGraph {
 
     /// Returns whether a unit file with this name exists, even if it is not in the graph, as is
     /// usual for templates.
-    pub fn has_file(&self, name: &str) -> bool {
+    pub(crate) fn has_file(&self, name: &str) -> bool {
         self.files.contains(name)
     }
 
@@ -198,7 +199,7 @@ impl UnitGraph {
     }
 
     /// Returns the dependencies that a unit declares with one of these keys.
-    pub fn edges_from<'s>(
+    pub(crate) fn edges_from<'s>(
         &'s self,
         from: usize,
         keys: &'s [&str],
@@ -209,14 +210,18 @@ impl UnitGraph {
     }
 
     /// Returns the dependencies on this unit that are declared with one of these keys.
-    pub fn naming<'s>(&'s self, to: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
+    pub(crate) fn naming<'s>(
+        &'s self,
+        to: usize,
+        keys: &'s [&str],
+    ) -> impl Iterator<Item = &'s Edge> {
         let all =
             self.incoming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
         all.filter(move |edge| edge.to == Some(to) && keys.contains(&edge.key))
     }
 
     /// Returns whether `late` is ordered directly after `early`, explicitly or implicitly.
-    pub fn is_after(&self, late: usize, early: usize) -> bool {
+    pub(crate) fn is_after(&self, late: usize, early: usize) -> bool {
         self.after[late].contains_key(&early)
     }
 
@@ -366,7 +371,7 @@ impl UnitGraph {
     }
 
     /// Returns the ordering cycles. Each is listed once, beginning with its smallest index.
-    pub fn circles(&self) -> Vec<Vec<usize>> {
+    pub(crate) fn circles(&self) -> Vec<Vec<usize>> {
         let exclusion = Exclusion::new(self.units.len(), &self.edges);
         let mut found: BTreeSet<Vec<usize>> = BTreeSet::new();
 
@@ -476,7 +481,7 @@ impl Service {
     }
 
     /// Returns whether a crash loop is fast enough to reach the start limit.
-    pub fn limit_is_reached(&self) -> bool {
+    pub(crate) fn limit_is_reached(&self) -> bool {
         let fast = |(starts, interval): (u32, Duration)| {
             interval == INFINITY || self.delay.saturating_mul(starts) < interval
         };

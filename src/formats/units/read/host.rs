@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use woodward_model::tree::syntax::write::HOST;
+use woodward_model::util::sort::CollectMap;
+
 use super::Loaded;
 use super::specifiers::Percent;
-use crate::tree::syntax::write::HOST;
-use crate::util::sort::CollectMap;
 
 /// The host and manager that load the units. Specifiers with an unknown value are absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ const SYSTEM_SPECIFIERS: &[(char, &str)] = &[
 ];
 
 /// The specifiers whose values differ from host to host.
-pub const OF_ONE_HOST: &str = "aABmMoqvwW";
+pub(crate) const OF_ONE_HOST: &str = "aABmMoqvwW";
 
 impl Default for Host {
     fn default() -> Host {

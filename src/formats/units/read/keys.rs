@@ -7,10 +7,11 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::values::nearest;
+
 use super::super::release::Release;
 use super::text::Assignment;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::values::nearest;
 
 /// The table's entry for one key.
 #[derive(Clone, Copy, Debug)]
@@ -78,18 +79,18 @@ pub fn is_kind(ending: &str) -> bool {
 }
 
 /// Returns the release that introduced a key, or `None` if no known release has it.
-pub fn since(section: &str, key: &str) -> Option<Release> {
+pub(crate) fn since(section: &str, key: &str) -> Option<Release> {
     find(section, key).map(|key| Release(key.since))
 }
 
 /// Returns whether every line with this key counts, and not only the last.
-pub fn adds_up(section: &str, key: &str) -> bool {
+pub(crate) fn adds_up(section: &str, key: &str) -> bool {
     find(section, key).is_none_or(|key| key.cumulative)
 }
 
 /// Returns a key's value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for
 /// any other.
-pub fn kind(section: &str, key: &str) -> &'static str {
+pub(crate) fn kind(section: &str, key: &str) -> &'static str {
     find(section, key).map_or("", |key| key.kind)
 }
 
@@ -98,7 +99,7 @@ fn find(section: &str, key: &str) -> Option<KeyInfo> {
 }
 
 /// Returns the sections that systemd reads in a unit of this type.
-pub fn sections(kind: &str) -> Vec<&'static str> {
+pub(crate) fn sections(kind: &str) -> Vec<&'static str> {
     let own =
         UNIT_TYPES.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
     ["Unit"]
@@ -127,7 +128,7 @@ pub fn known(section: &str, release: Release) -> impl Iterator<Item = &'static s
 
 /// A reason why systemd ignores a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub(crate) enum Wrong {
     /// This type of unit has no such section.
     Section,
     /// The key belongs in this other section.
@@ -140,7 +141,7 @@ pub enum Wrong {
 
 /// Returns why a release ignores an assignment in a unit of this type, or `None` if it accepts the
 /// key.
-pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wrong> {
+pub(crate) fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wrong> {
     let section = &*assignment.section;
     let key = &*assignment.key;
     if section.starts_with("X-") || key.starts_with("X-") {

@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::sort::StableSort;
+
 use super::keys;
 use super::quoting::{self, Command, Escapes, SyntaxError, Word};
 use super::specifiers::Name;
 use super::text::{self, Assignment};
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::sort::StableSort;
 
 /// The contents of the unit directories, held in memory.
 #[derive(Clone, Debug, Default)]
@@ -265,7 +266,7 @@ impl Loaded {
     }
 
     /// Returns the effective assignments of a list key: those after the last empty one.
-    pub fn many(&self, section: &str, key: &str) -> Vec<&Assignment> {
+    pub(crate) fn many(&self, section: &str, key: &str) -> Vec<&Assignment> {
         let all: Vec<&Assignment> =
             self.assignments.iter().filter(|a| a.section == section && a.key == key).collect();
         let from = all.iter().rposition(|a| a.value.is_empty()).map_or(0, |at| at + 1);

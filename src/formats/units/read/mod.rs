@@ -12,7 +12,7 @@
 
 mod exclusion;
 pub mod graph;
-pub mod host;
+pub(crate) mod host;
 pub mod import;
 pub mod keys;
 pub mod lint;
@@ -21,11 +21,12 @@ pub mod quoting;
 pub mod specifiers;
 pub mod text;
 
-pub(crate) use crate::util::systemd_values as values;
+pub use woodward_model::util::systemd_values as values;
+
 pub use graph::UnitGraph;
 pub use host::Host;
 pub use load::{Entry, Loaded, SearchPath};
-pub use text::Assignment;
+pub(crate) use text::Assignment;
 
 #[cfg(test)]
 mod tests {
@@ -46,7 +47,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::util::property_tests::seeded())]
+        #![proptest_config(woodward_model::util::property_tests::seeded())]
 
         #[test]
         fn a_rendered_unit_is_read_back_unchanged(

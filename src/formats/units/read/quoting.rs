@@ -5,8 +5,9 @@
 
 use std::ops::Range;
 
+use woodward_model::util::values::is_variable_name;
+
 use super::text::BLANKS;
-use crate::util::values::is_variable_name;
 
 /// A word of a value, unquoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct Word {
 
 /// A syntax error in a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyntaxError {
+pub(crate) struct SyntaxError {
     /// The byte range of the error in the value.
     pub range: Range<usize>,
     /// The description of the error.
@@ -30,7 +31,7 @@ pub struct SyntaxError {
 
 /// How backslashes are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Escapes {
+pub(crate) enum Escapes {
     /// A backslash begins a C-style escape, such as `\n`, `\x20` or `\s` (a space).
     C,
     /// Backslashes are kept, as in unit names.
@@ -57,13 +58,13 @@ impl Command {
     }
 
     /// Returns whether variables are expanded, which the `:` prefix disables.
-    pub fn expands(&self) -> bool {
+    pub(crate) fn expands(&self) -> bool {
         !self.prefix.contains(':')
     }
 }
 
 /// Splits a value into words at whitespace.
-pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<SyntaxError>) {
+pub(crate) fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<SyntaxError>) {
     let mut splitter = Splitter { value, at: 0, escapes, problems: Vec::new() };
     let mut words = Vec::new();
     while let Some(word) = splitter.next_word() {
@@ -73,7 +74,7 @@ pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<SyntaxError>) {
 }
 
 /// Parses the command lines of one value. A lone `;` separates them.
-pub fn commands(value: &str) -> (Vec<Command>, Vec<SyntaxError>) {
+pub(crate) fn commands(value: &str) -> (Vec<Command>, Vec<SyntaxError>) {
     let mut splitter = Splitter { value, at: 0, escapes: Escapes::C, problems: Vec::new() };
     let mut commands: Vec<Command> = Vec::new();
     let mut current: Option<Command> = None;
@@ -136,7 +137,7 @@ fn parse_first_word(word: Word, problems: &mut Vec<SyntaxError>) -> Command {
 }
 
 /// Splits a `NAME=value` word, or returns why it is not a valid assignment.
-pub fn variable(word: &Word) -> Result<(&str, &str), SyntaxError> {
+pub(crate) fn variable(word: &Word) -> Result<(&str, &str), SyntaxError> {
     let fail = |message| SyntaxError { range: word.range.clone(), message, fatal: false };
     let (name, value) = word
         .text
@@ -150,7 +151,7 @@ pub fn variable(word: &Word) -> Result<(&str, &str), SyntaxError> {
 
 /// The meaning of a `$` in an argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Dollar {
+pub(crate) enum Dollar {
     /// The whole word is `$NAME`. It becomes the value split at whitespace, or no word if the value
     /// is unset or empty.
     Words(String),
@@ -164,7 +165,7 @@ pub enum Dollar {
 
 /// Returns the byte range and meaning of each `$` in an argument. This does not apply to the
 /// program itself.
-pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
+pub(crate) fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
     let rest = text.strip_prefix('$').filter(|rest| !rest.starts_with(['{', '$']));
     if let Some(name) = rest {
         return vec![(0..text.len(), Dollar::Words(name.to_owned()))];
@@ -216,7 +217,7 @@ pub fn filled<E>(
 
 /// Splits a variable's value into words. Quotes group words, a backslash escapes the next
 /// character, and an unclosed quote extends to the end.
-pub fn unquoted(value: &str) -> Vec<String> {
+pub(crate) fn unquoted(value: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;

@@ -44,7 +44,7 @@ impl Name {
     }
 
     /// Returns whether this is a template, which has an `@` but no instance and cannot be started.
-    pub fn is_template(&self) -> bool {
+    pub(crate) fn is_template(&self) -> bool {
         self.instance.as_deref() == Some("")
     }
 
@@ -110,7 +110,7 @@ impl Name {
 }
 
 /// Reverses `systemd-escape`: `-` becomes `/`, and `\x2d` becomes `-`.
-pub fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     let mut out = Vec::new();
     let mut rest = text;
     while let Some(c) = rest.chars().next() {

@@ -9,11 +9,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use woodward_model::util::diagnostic::{Diagnostic, Place, Severity};
+
 use crate::units::wrapping::INDENT;
-use crate::util::diagnostic::{Diagnostic, Place, Severity};
 
 /// The characters that systemd treats as whitespace.
-pub const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];
+pub(crate) const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];
 
 /// A source file, kept so that diagnostics can quote it.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub struct Assignment {
     /// The value, trimmed and with continuation lines joined.
     pub value: String,
     /// The line and column of the key, from 1.
-    pub key_at: (u32, u32),
+    pub(crate) key_at: (u32, u32),
     /// The byte offset, line and column at which each physical line's part of the value begins.
     segments: Vec<(usize, u32, u32)>,
 }
@@ -47,9 +48,9 @@ pub struct Parsed {
     /// The assignments, in file order.
     pub assignments: Vec<Assignment>,
     /// Diagnostics for the lines that systemd ignores or rejects.
-    pub diagnostics: Vec<Diagnostic>,
+    pub(crate) diagnostics: Vec<Diagnostic>,
     /// Whether systemd rejects the whole file.
-    pub refused: bool,
+    pub(crate) refused: bool,
 }
 
 /// A line joined with its continuation lines, and the source position of each part.
@@ -86,13 +87,13 @@ impl Assignment {
     }
 
     /// Builds a diagnostic that points at the key.
-    pub fn at_key(&self, severity: Severity, message: impl Into<String>) -> Diagnostic {
+    pub(crate) fn at_key(&self, severity: Severity, message: impl Into<String>) -> Diagnostic {
         let (line, column) = self.key_at;
         self.file.diagnostic(severity, line, column, self.key.chars().count(), message)
     }
 
     /// Builds a diagnostic that points at a byte range of the value.
-    pub fn at_value(
+    pub(crate) fn at_value(
         &self,
         severity: Severity,
         range: Range<usize>,

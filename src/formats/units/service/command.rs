@@ -19,16 +19,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::spec::{Kind, Shutdown};
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::container::TIDYING;
+use woodward_model::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
+use woodward_model::util::values::quantities::{SIGRTMIN, signal_name};
 
 use super::Writer;
 use super::environment::variables_needing_env;
 use super::streams::redirection;
 use super::{KEEPS_DAEMON, keeps_daemon, without_pipe};
-use crate::plan::ChildPath;
-use crate::plan::container::TIDYING;
-use crate::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
 use crate::units::{Deviation, Options, Scope, Section, escape, names, readiness};
-use crate::util::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
 pub(super) const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";

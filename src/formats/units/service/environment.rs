@@ -13,14 +13,15 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
+use woodward_model::plan::{Check, ChildPath, Passes, Probe, WorkerPlan};
+
 use super::Writer;
 use super::command::{SHELL, exec_statement};
-use crate::plan::{Check, ChildPath, Passes, Probe, WorkerPlan};
 use crate::units::{Deviation, Scope, Section, escape, names};
 
 /// The directory of a tree's copies is named like the state directory of its root, with this
 /// prefix.
-pub(crate) const COPIES_PREFIX: &str = "environment.";
+pub const COPIES_PREFIX: &str = "environment.";
 
 impl Writer<'_> {
     pub(super) fn add_environment(&mut self) {

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use woodward_model::plan::Resource;
+use woodward_model::util::values::quantities::show_cpus;
+
 use super::Writer;
 use super::command::overlaps_directories;
-use crate::plan::Resource;
 use crate::units::{Scope, escape};
-use crate::util::values::quantities::show_cpus;
 
 impl Writer<'_> {
     pub(super) fn add_identity(&mut self) {

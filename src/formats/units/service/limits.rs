@@ -1,7 +1,8 @@
 //! Writes a service's resource limits and sandbox.
 
+use woodward_model::plan::sandbox::CAPABILITIES;
+
 use super::Writer;
-use crate::plan::sandbox::CAPABILITIES;
 use crate::units::{Scope, escape};
 
 /// The restrictions of `harden = "strict"` that have no tree key of their own. This list must match

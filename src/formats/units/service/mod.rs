@@ -34,10 +34,10 @@ mod streams;
 mod tests;
 
 use woodward_engine::spec;
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::container::Engine;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape, slices};
-use crate::plan::WorkerPlan;
-use crate::plan::container::Engine;
 pub(super) use command::{directories_command, exec_statement, overlaps_directories};
 pub(super) use environment::with_variables_in_probes;
 pub(super) use reopening::{with_pipes, without_pipe};
@@ -45,7 +45,7 @@ pub(super) use start_script::{KEEPS_DAEMON, keeps_daemon};
 pub(super) use stop_wait::{split_stop_wait, waiting_stop_command};
 pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 
-pub(crate) use environment::COPIES_PREFIX;
+pub use environment::COPIES_PREFIX;
 pub(crate) use start_script::stop_process_group;
 
 /// The unit of lvm2 whose stop unmounts LVM and LUKS volumes, without waiting for the units that
@@ -121,11 +121,12 @@ impl Writer<'_> {
     fn add_mounts(&mut self) {
         // systemd would mount a `noauto` file system too, and the hook that is meant to do so would
         // then fail.
-        let (on_demand, at_boot): (Vec<_>, Vec<_>) =
-            crate::util::fstab::mount_points().into_iter().partition(|point| point.is_noauto);
+        let (on_demand, at_boot): (Vec<_>, Vec<_>) = woodward_model::util::fstab::mount_points()
+            .into_iter()
+            .partition(|point| point.is_noauto);
 
         let mut paths: Vec<String> = Vec::new();
-        for directory in self.plan.data_directories().map(crate::plan::files::normalize) {
+        for directory in self.plan.data_directories().map(woodward_model::plan::files::normalize) {
             // systemd adds this dependency for the working directory by itself, unless that may be
             // missing.
             let is_implied = self.plan.written_directory() == Some(&directory)

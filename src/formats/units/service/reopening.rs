@@ -6,7 +6,8 @@
 
 use std::borrow::Cow;
 
-use crate::plan::{Check, Probe, Reload, WorkerPlan};
+use woodward_model::plan::{Check, Probe, Reload, WorkerPlan};
+
 use crate::units::Options;
 
 /// The paths by which a process opens its own standard output or standard error.

@@ -4,8 +4,9 @@
 //! keeps the daemon for as long as it is active, and with `KillMode=process` it would also keep it
 //! through a stop or a restart.
 
+use woodward_model::plan::{KillMode, WorkerPlan};
+
 use super::without_pipe;
-use crate::plan::{KillMode, WorkerPlan};
 
 /// The key in `[X-Woodward]` that tells the importer which keys the unit stands for.
 pub(in crate::units) const KEEPS_DAEMON: &str = "KeepsDaemon";

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use woodward_model::plan::WorkerPlan;
+
 use super::command::SHELL;
-use crate::plan::WorkerPlan;
 
 /// Runs its arguments, and then waits up to `$0` seconds. `MAINPID` is unset if the service has
 /// already exited.

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_model::plan::{ChildPath, LogFile, Output, Stdin, WorkerPlan};
+
 use super::Writer;
 use super::command::SCRIPT_PATH;
-use crate::plan::{ChildPath, LogFile, Output, Stdin, WorkerPlan};
 use crate::units::{Deviation, escape};
 
 /// An interval too short to hold more than one line, which disables rate limiting. A value of 0

@@ -1,6 +1,8 @@
 //! Tests that every worker key produces a unit line or a deviation.
 
-use crate::tree::{self, keys::samples};
+use woodward_model::tree;
+use woodward_model::tree::keys::samples;
+
 use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs.

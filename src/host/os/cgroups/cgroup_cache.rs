@@ -11,8 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use nix::fcntl::{OFlag, openat};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::stat::Mode;
-
-use crate::util::sync::Locked;
+use woodward_model::util::sync::Locked;
 
 /// The maximum number of cached cgroups. The oldest is evicted first. Each one uses two
 /// descriptors.

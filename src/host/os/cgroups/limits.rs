@@ -14,14 +14,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
 use tokio::sync::watch;
+use woodward_model::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
+use woodward_model::util::atomic_file::create_public_directory;
+use woodward_model::util::sync::Locked;
 
 use super::cgroup::{Cgroups, Group, escape};
 use super::oom_watch::OomWatch;
 use super::own_cgroup::{self, SharedService};
 use crate::os::SpawnError;
-use crate::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
-use crate::util::atomic_file::create_public_directory;
-use crate::util::sync::Locked;
 
 /// The resource limit state of one woodward instance.
 #[derive(Debug)]
@@ -341,7 +341,7 @@ fn write_limits(
 
 impl SpawnError {
     /// Returns whether cgroup v1 has refused a memory limit because the cgroup uses more than that.
-    pub(crate) fn is_below_memory_use(&self) -> bool {
+    pub fn is_below_memory_use(&self) -> bool {
         matches!(self, SpawnError::Step { step, source }
             if step.starts_with("memory.limit_in_bytes") && source.raw_os_error() == Some(libc::EBUSY))
     }

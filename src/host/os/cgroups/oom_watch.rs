@@ -16,10 +16,10 @@ use std::time::Duration;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::io::{Interest, unix::AsyncFd};
 use tokio::sync::watch;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::limits::parse_oom_kills;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The time between a notification and the wake-up. cgroup v1 notifies before the kill, and cgroup
 /// v2 also does whenever a service touches its limit. A main process that was killed is reaped

@@ -13,10 +13,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
+use woodward_model::plan::resources::{LEAVES, without_leaf};
+
 use super::cgroup::directory_of;
 use crate::os::process::process_tree::is_dying;
 use crate::os::procfs;
-use crate::plan::resources::{LEAVES, without_leaf};
 
 /// The extended attributes with which systemd marks a delegated cgroup. Only root can read the
 /// first.
@@ -26,11 +27,11 @@ const MAX_ROUNDS: usize = 100;
 
 /// A systemd service without delegation in which woodward runs beside other processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SharedService(String);
+pub struct SharedService(String);
 
 impl SharedService {
     /// Returns the service that this process shares, if there is one.
-    pub(crate) fn of_this_process() -> Option<SharedService> {
+    pub fn of_this_process() -> Option<SharedService> {
         SharedService::at(&directory_of(without_leaf(&procfs::OWN.cgroups().unified()?))?)
     }
 
@@ -48,7 +49,7 @@ impl SharedService {
     ///
     /// `Delegate=yes` alone must never be advised for the service. Its cgroup would then have
     /// controllers enabled, and systemd could not restart its main process there.
-    pub(crate) fn explanation(&self) -> String {
+    pub fn explanation(&self) -> String {
         format!(
             "woodward shares the cgroup of {} with other processes; on systemd 254 or later, give that unit a \
              drop-in with both Delegate=yes and DelegateSubgroup={} and restart it, or else run woodward in a \

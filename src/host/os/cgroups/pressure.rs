@@ -83,12 +83,7 @@ impl Os {
 
     /// Like [`Os::memory`], but without the page cache, which Linux reclaims before it kills a
     /// process.
-    pub(crate) fn memory_without_cache(
-        &self,
-        path: &str,
-        generation: u64,
-        pid: i32,
-    ) -> Option<u64> {
+    pub fn memory_without_cache(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
         let of_container = match wrapped_by(pid) {
             Wrapped::Starting => return None,
             Wrapped::Running(container) => container.cgroup("memory"),

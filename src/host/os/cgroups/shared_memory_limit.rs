@@ -5,16 +5,17 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use woodward_model::plan::resources::without_leaf;
+use woodward_model::util::mounts;
+
 use super::limits::read_oom_kills;
 use crate::os::procfs;
-use crate::plan::resources::without_leaf;
-use crate::util::mounts;
 
 /// cgroup v1 shows a value above this one if there is no limit.
 const UNLIMITED: u64 = 1 << 60;
 
 /// The memory cgroup in which woodward was started.
-pub(crate) struct SharedMemoryLimit {
+pub struct SharedMemoryLimit {
     limit: PathBuf,
     events: PathBuf,
     /// The number of kills that are older than this daemon, or have been matched with an exit.
@@ -23,7 +24,7 @@ pub(crate) struct SharedMemoryLimit {
 
 impl SharedMemoryLimit {
     /// Finds the cgroup, which may be mounted read-only.
-    pub(crate) fn find() -> Option<SharedMemoryLimit> {
+    pub fn find() -> Option<SharedMemoryLimit> {
         let groups = procfs::OWN.cgroups();
         let mounts = mounts::read().ok()?;
 
@@ -45,7 +46,7 @@ impl SharedMemoryLimit {
 
     /// Matches one new kill with a process that has died of SIGKILL, and returns the limit in
     /// bytes. Linux does not report which process it has killed, so the match is only likely.
-    pub(crate) fn explain_kill(&self) -> Option<u64> {
+    pub fn explain_kill(&self) -> Option<u64> {
         if read_oom_kills(&self.events)? <= self.explained.load(Ordering::Relaxed) {
             return None;
         }

@@ -5,10 +5,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use woodward_model::util::atomic_file::create_public_directory;
+
 use super::cgroup::{Cgroups, Group};
 use crate::os::Os;
 use crate::os::keeper::client::Client;
-use crate::util::atomic_file::create_public_directory;
 
 /// The parent cgroup of all services in a tree. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -34,13 +35,13 @@ impl TreeGroup {
 
     /// Creates the cgroup if necessary, and opens its `cgroup.kill`. Writing `1` to that file kills
     /// all processes of the tree.
-    pub fn kill_file(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn kill_file(&self) -> io::Result<OwnedFd> {
         create_public_directory(self.0.directory())?;
         File::options().write(true).open(self.0.directory().join("cgroup.kill")).map(OwnedFd::from)
     }
 
     /// Opens the `cgroup.events` file, which shows whether the cgroup contains processes.
-    pub fn events_file(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn events_file(&self) -> io::Result<OwnedFd> {
         File::open(self.0.directory().join("cgroup.events")).map(OwnedFd::from)
     }
 

@@ -9,14 +9,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::container::MAX_PIDS;
+use woodward_model::plan::resources::Controller;
 
 use super::cgroup::Group;
 use crate::os::keeper::client::Client;
 use crate::os::keeper::slots::GenerationState;
 use crate::os::process::container::{ContainerProcess, Wrapped, wrapped_by};
 use crate::os::{Os, Stat};
-use crate::plan::container::MAX_PIDS;
-use crate::plan::resources::Controller;
 
 /// The resource usage of one generation. The limits are those of its own cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use woodward_model::plan::Address;
+use woodward_model::util::sort::StableSort;
 
 use crate::os::procfs;
-use crate::plan::Address;
-use crate::util::sort::StableSort;
 
 /// The state of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";

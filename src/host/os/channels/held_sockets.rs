@@ -30,6 +30,11 @@ use nix::sys::socket::{Backlog, SockType, UnixAddr, getsockname, getsockopt, lis
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use woodward_keeper::wire::Order;
+use woodward_model::plan::{Address, ChildPath, Identity, Listen, Plan};
+use woodward_model::safe_path;
+use woodward_model::util::input::{self, hang};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::boxed;
 
 use super::{address_holders, socket_file};
 use crate::os::cgroups::cgroup::{self, Group};
@@ -38,11 +43,6 @@ use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree::{self, MARK};
 use crate::os::process::{prepare, program};
 use crate::os::{Os, Program, SpawnError, procfs};
-use crate::plan::{Address, ChildPath, Identity, Listen, Plan};
-use crate::safe_path;
-use crate::util::input::{self, hang};
-use crate::util::sync::Locked;
-use crate::util::task::boxed;
 
 /// The name prefix of descriptors that are not a service's listening socket.
 const INTERNAL_PREFIX: char = '@';
@@ -72,7 +72,7 @@ impl HeldSockets {
 impl Os {
     /// Creates the program's directories and returns its sockets in the given order, opening those
     /// that are not open yet. A file system that hangs delays only the returned future.
-    pub(crate) async fn open_sockets_of(
+    pub async fn open_sockets_of(
         self,
         program: Arc<Program>,
         sockets: Vec<Listen>,
@@ -97,7 +97,7 @@ impl Os {
     }
 
     /// Returns those of the given sockets that are open.
-    pub(crate) fn sockets_if_open(&self, sockets: &[Listen]) -> Vec<Arc<OwnedFd>> {
+    pub fn sockets_if_open(&self, sockets: &[Listen]) -> Vec<Arc<OwnedFd>> {
         let open = self.client.held_sockets.lock();
         sockets.iter().filter_map(|socket| open.get(&*socket.key()).cloned()).collect()
     }
@@ -110,7 +110,7 @@ impl Os {
 
     /// Gives the sockets that 0.10 has stored under a relative path the names that they have in
     /// `plans`. They would otherwise be closed as unused, and their files removed.
-    pub(crate) fn rename_relative_sockets(&self, plans: &[Plan]) {
+    pub fn rename_relative_sockets(&self, plans: &[Plan]) {
         let workers = || plans.iter().flat_map(|plan| &plan.workers);
 
         for name in self.open_sockets() {

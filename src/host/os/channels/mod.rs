@@ -4,10 +4,10 @@ pub(super) mod address_holders;
 pub mod held_sockets;
 #[cfg(feature = "full")]
 pub(crate) mod keepalive;
-pub(crate) mod listeners;
+pub mod listeners;
 pub mod notify;
-pub(crate) mod peer_groups;
-pub mod pipe;
+pub mod peer_groups;
+pub(crate) mod pipe;
 mod socket_file;
 pub(crate) mod syslog;
-pub(crate) mod terminal;
+pub mod terminal;

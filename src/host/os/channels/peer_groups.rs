@@ -3,7 +3,7 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// Returns the groups that the client had when it connected, or none if Linux does not report them.
-pub(crate) fn of(socket: BorrowedFd<'_>) -> Vec<libc::gid_t> {
+pub fn of(socket: BorrowedFd<'_>) -> Vec<libc::gid_t> {
     let mut groups: Vec<libc::gid_t> = Vec::new();
 
     // The first call reports the size that the second one needs.

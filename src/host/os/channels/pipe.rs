@@ -38,15 +38,15 @@ use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, SpliceFFlags, fallocate, fcntl
 use nix::sys::stat::Mode;
 use nix::unistd::{geteuid, mkfifo};
 use woodward_keeper::drain;
+use woodward_model::plan::Overflow;
 
 use crate::os::Os;
 use crate::os::keeper::client::Client;
-use crate::plan::Overflow;
 
 /// The output of one service, across all its generations. It has a single reader, so it cannot be
 /// cloned.
 #[derive(Debug)]
-pub struct LogPipe {
+pub(crate) struct LogPipe {
     fifo: OwnedFd,
     /// The capacity of the FIFO in bytes.
     capacity: i32,
@@ -94,10 +94,10 @@ impl Drop for Registration {
 }
 
 /// The maximum number of unconsumed bytes in a segment.
-pub const SEGMENT: u64 = drain::SEGMENT;
+pub(crate) const SEGMENT: u64 = drain::SEGMENT;
 
 /// The maximum number of bytes that are moved or read at once.
-pub const PIECE: usize = 256 << 10;
+pub(crate) const PIECE: usize = 256 << 10;
 
 /// The offset of the first byte of output, after the header.
 const DATA: u64 = drain::DATA;
@@ -121,7 +121,7 @@ const MIN_HOLE: u64 = 1 << 20;
 
 /// The amount of output that was discarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Thrown {
+pub(crate) struct Thrown {
     /// The number of discarded bytes.
     pub bytes: u64,
     /// The number of newlines among them.

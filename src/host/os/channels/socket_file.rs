@@ -10,9 +10,9 @@ use landlock::{AccessFs, PathBeneath, Ruleset, RulesetAttr, RulesetCreatedAttr, 
 use nix::errno::Errno;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 use nix::sys::stat::{Mode, fchmod};
+use woodward_model::safe_path::{self, Directory};
 
 use crate::os::process::program;
-use crate::safe_path::{self, Directory};
 
 /// Binds a socket whose file is never more accessible than `mode`. A stale socket file is replaced,
 /// but one that is in use is not.

@@ -16,7 +16,7 @@ use crate::os::keeper::socket::set_nonblocking;
 
 /// The size of a terminal's window, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WindowSize {
+pub struct WindowSize {
     pub rows: u16,
     pub columns: u16,
 }
@@ -42,7 +42,7 @@ impl WindowSize {
 
 /// How the characters that are typed into a terminal become visible. A greater value reveals less.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Echo {
+pub enum Echo {
     /// The kernel echoes them.
     #[default]
     Kernel,
@@ -54,7 +54,7 @@ pub(crate) enum Echo {
 
 /// A descriptor that is read and written without blocking the daemon's thread.
 #[derive(Debug)]
-pub(crate) struct Nonblocking(AsyncFd<Arc<OwnedFd>>);
+pub struct Nonblocking(AsyncFd<Arc<OwnedFd>>);
 
 impl Nonblocking {
     /// Takes a descriptor whose open file description no other process reads or writes.
@@ -131,7 +131,7 @@ impl Nonblocking {
 /// The daemon's side of a pseudo-terminal. The terminal is hung up when the last copy of `master`
 /// is closed.
 #[derive(Debug)]
-pub(crate) struct Pty {
+pub struct Pty {
     pub master: Nonblocking,
     /// The process's side. Holding it open keeps `master` usable while the process has closed its
     /// own copies.

@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use woodward_keeper::wire::{self, Order};
+use woodward_model::plan::KillMode;
 
 use super::client::Client;
 use super::slots::{Slot, SlotState, StopCommand, Table};
 use crate::os::{ExitStatus, Found, Role, Sink};
-use crate::plan::KillMode;
 
 /// A hook, with its position in the list. The variants are in the order in which a generation runs
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hook {
+pub enum Hook {
     BeforeStart(usize),
     AfterReady(usize),
     StopCommand,
@@ -26,11 +26,11 @@ pub(crate) enum Hook {
 impl Hook {
     /// The lowest helper number of a hook. Below this bit are two bits for the kind, nine for the
     /// position and twenty for a serial number.
-    pub(crate) const FIRST_NUMBER: u32 = wire::FIRST_HOOK;
+    pub const FIRST_NUMBER: u32 = wire::FIRST_HOOK;
 
     /// Returns the helper number of this hook. Returns `None` if the position or the resulting name
     /// does not fit.
-    pub(crate) fn number(self, path: &str, serial: u32) -> Option<u32> {
+    pub fn number(self, path: &str, serial: u32) -> Option<u32> {
         let (kind, position) = match self {
             Hook::BeforeStart(position) => (0, position),
             Hook::AfterReady(position) => (1, position),
@@ -45,7 +45,7 @@ impl Hook {
     }
 
     /// Returns the hook that a process with this role runs, if it runs one.
-    pub(crate) fn of(role: Role) -> Option<Hook> {
+    pub fn of(role: Role) -> Option<Hook> {
         let Role::Helper(number @ Hook::FIRST_NUMBER..) = role else { return None };
         let position = (number >> 20) as usize % (1 << 9);
         Some(match (number >> 29) % 4 {

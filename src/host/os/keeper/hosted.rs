@@ -30,12 +30,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use woodward_keeper::{Host, TRY_AGAIN};
+use woodward_model::util::sync::Locked;
 
 use super::keeper_file::{self, NAME, VARIABLE};
 use crate::os::channels::notify;
 use crate::os::own_process::run_state;
 use crate::os::{clock, procfs, stage, sweep};
-use crate::util::sync::Locked;
 
 /// The environment variable that loads the library into the program when it is executed again.
 const PRELOAD: &str = "LD_PRELOAD";
@@ -58,16 +58,16 @@ static CONSTRUCTOR: extern "C" fn() = constructor;
 
 /// What happens to the services and the state directory when the host program exits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeeperOptions {
+pub struct KeeperOptions {
     /// The services outlive the program.
-    pub(crate) keep_services: bool,
+    pub keep_services: bool,
     /// The state directory is removed when the keeper exits.
-    pub(crate) remove_state: bool,
+    pub remove_state: bool,
 }
 
 /// The reason why a keeper could not be started.
 #[derive(Debug)]
-pub(crate) enum KeeperError {
+pub enum KeeperError {
     /// Another program is using the state directory.
     StateInUse,
     /// No keeper can be run.
@@ -75,12 +75,12 @@ pub(crate) enum KeeperError {
 }
 
 /// A started keeper.
-pub(crate) struct Keeper {
+pub struct Keeper {
     /// The channel for [`crate::os::Os::connect`].
-    pub(crate) channel: OwnedFd,
+    pub channel: OwnedFd,
     /// Which fallback was used and why, if any. It has been printed, and the caller records it as
     /// an event.
-    pub(crate) fallback: Option<String>,
+    pub fallback: Option<String>,
 }
 
 /// Declares that the host is a C or C++ program, which should not be executed a second time.
@@ -109,7 +109,7 @@ fn answer_operator(args: &[OsString]) -> u8 {
 
 /// Starts a keeper for this state directory, or connects to the one that an earlier program left
 /// running.
-pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, KeeperError> {
+pub fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, KeeperError> {
     let library =
         is_shared_object().then(|| keeper_file::mapped_at(constructor as *const () as usize));
     let file = match keeper_file::specified() {
@@ -294,7 +294,7 @@ fn run_to_exit(
 
 /// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state
 /// directory.
-pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
+pub fn wait_for_exit(keeper: i32, within: Duration) {
     // SAFETY: the call takes no pointers, and the descriptor is new.
     let keeper = unsafe {
         match libc::syscall(libc::SYS_pidfd_open, keeper, 0) as i32 {

@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use woodward_model::plan::outline::after_stop_timeout;
+use woodward_model::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, WorkerPlan};
+use woodward_model::util::atomic_file;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::fnv1a;
 
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, Scope, Sink};
-use crate::plan::outline::after_stop_timeout;
-use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, WorkerPlan};
-use crate::util::atomic_file;
-use crate::util::sort::CollectMap;
-use crate::util::values::fnv1a;
 
 /// The keeper's own stop timeout, for a service whose instructions are missing.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,11 +36,11 @@ type Variables = Vec<(&'static str, String)>;
 
 /// The stage in which each service stops, by its path or that of its pool. The stages run one after
 /// the other, beginning with 0.
-pub(crate) type StopOrder = HashMap<String, u32>;
+pub type StopOrder = HashMap<String, u32>;
 
 /// How to stop one generation of a service.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct StopInstructions {
+pub struct StopInstructions {
     path: String,
     generation: u64,
     command: Option<Vec<String>>,
@@ -51,8 +51,8 @@ pub(crate) struct StopInstructions {
     /// The time for the stop itself. The hooks get their time afterwards.
     timeout: Duration,
     /// The `after_stop` hooks that have yet to run.
-    pub(crate) hooks: Vec<Vec<String>>,
-    pub(crate) environment: Vec<(String, String)>,
+    pub hooks: Vec<Vec<String>>,
+    pub environment: Vec<(String, String)>,
     /// The names of further variables, whose values are not stored because the keeper has them.
     #[serde(default)]
     inherited: Vec<String>,
@@ -63,12 +63,7 @@ pub(crate) struct StopInstructions {
 }
 
 impl StopInstructions {
-    pub(crate) fn new(
-        path: &str,
-        generation: u64,
-        plan: &WorkerPlan,
-        shutdown: Option<Duration>,
-    ) -> Self {
+    pub fn new(path: &str, generation: u64, plan: &WorkerPlan, shutdown: Option<Duration>) -> Self {
         StopInstructions {
             path: path.to_owned(),
             generation,
@@ -89,14 +84,14 @@ impl StopInstructions {
     }
 
     /// Keeps only the names of the variables that the process `keeper` has too.
-    pub(crate) fn inherit_from(&mut self, keeper: i32) {
+    pub fn inherit_from(&mut self, keeper: i32) {
         let available = crate::os::environment_of(keeper);
         let same =
             self.environment.extract_if(.., |(name, value)| available.get(name) == Some(value));
         self.inherited.extend(same.map(|(name, _)| name));
     }
 
-    pub(crate) fn save(&self, state: &Path) -> io::Result<()> {
+    pub fn save(&self, state: &Path) -> io::Result<()> {
         fs::create_dir_all(directory(state))?;
         // The environment may contain secrets.
         atomic_file::replace_unsynced(
@@ -316,7 +311,7 @@ fn order_file(state: &Path) -> PathBuf {
     directory(state).join("order")
 }
 
-pub(crate) fn save_order(state: &Path, order: &StopOrder) -> io::Result<()> {
+pub fn save_order(state: &Path, order: &StopOrder) -> io::Result<()> {
     fs::create_dir_all(directory(state))?;
     let bytes = serde_json::to_vec(order)?;
     atomic_file::replace_unsynced(&order_file(state), bytes, atomic_file::PRIVATE)
@@ -346,17 +341,17 @@ fn read_all(state: &Path) -> Vec<StopInstructions> {
 }
 
 /// Removes the instructions for a service that has stopped, if it has any.
-pub(crate) fn forget(state: &Path, path: &str) {
+pub fn forget(state: &Path, path: &str) {
     let _ = fs::remove_file(file(state, path));
 }
 
 /// Removes the instructions that an earlier run has left in the directory.
-pub(crate) fn forget_all(state: &Path) {
+pub fn forget_all(state: &Path) {
     let _ = fs::remove_dir_all(directory(state));
 }
 
 /// Returns how long the services of this state directory may take to stop without their program.
-pub(crate) fn longest_stop(state: &Path) -> Duration {
+pub fn longest_stop(state: &Path) -> Duration {
     let stages = in_stages(state, read_all(state).into_iter());
     let times =
         stages.iter().filter_map(|stage| stage.iter().map(StopInstructions::longest_time).max());

@@ -2,9 +2,9 @@
 
 pub(super) mod client;
 pub(super) mod hooks;
-pub(crate) mod hosted;
+pub mod hosted;
 pub(super) mod keeper_file;
-pub(crate) mod last_stop;
+pub mod last_stop;
 pub(super) mod requests;
 pub(super) mod slots;
 pub(super) mod socket;

@@ -1,5 +1,10 @@
 //! Sends the daemon's requests to the keeper, and tracks the generation and the cgroup of each
 //! service.
+//!
+//! A restart reuses the cgroup of the previous generation, because creating one takes a tenth of
+//! the restart time. If another program has written to its `cgroup.kill`, some Linux versions kill
+//! any process that is cloned into it, and this state cannot be queried. The keeper reports that
+//! the process never ran, and the client retries once in a new cgroup.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
@@ -8,6 +13,10 @@ use std::sync::Arc;
 
 use woodward_keeper::image::Image;
 use woodward_keeper::wire::{self, Order, Targets};
+use woodward_model::plan::KillMode;
+use woodward_model::plan::resources::Resources;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::client::{Client, LocalEvent, ProcessSet};
 use super::slots::{
@@ -20,10 +29,6 @@ use crate::os::cgroups::limits;
 use crate::os::process::process_tree::{self, MARK, ProcessTree};
 use crate::os::process::program::{self, StartDetails};
 use crate::os::{Launch, Program, Role, Scope, Sink, SpawnError, clock, stage};
-use crate::plan::KillMode;
-use crate::plan::resources::Resources;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec
 /// there. Any further starts pass their images in files, because thousands of images would fragment

@@ -7,6 +7,8 @@ use std::sync::{Arc, MutexGuard};
 use tokio::sync::mpsc;
 use woodward_engine::Time;
 use woodward_keeper::wire::{self, Message, State};
+use woodward_model::plan::KillMode;
+use woodward_model::util::hash::FastMap;
 
 use super::socket::Descriptor;
 use crate::os::cgroups::cgroup::{GENERATION_MARK, Group};
@@ -15,8 +17,6 @@ use crate::os::process::prepare::PendingStart;
 use crate::os::process::program::StartDetails;
 use crate::os::stage::OutcomeReader;
 use crate::os::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
-use crate::plan::KillMode;
-use crate::util::hash::FastMap;
 
 /// Separates the service path from the number in a helper's name.
 pub(in crate::os) const HELPER: char = wire::HELPER as char;

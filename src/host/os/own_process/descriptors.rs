@@ -12,7 +12,7 @@ use crate::os::SpawnError;
 const OF_NEW_SERVICE: usize = 5;
 
 /// Returns whether another service would leave the reserve free.
-pub(crate) fn has_room_for_service() -> bool {
+pub fn has_room_for_service() -> bool {
     reserve::are_free(reserve::RESERVE + OF_NEW_SERVICE)
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn is_reserve_free() -> bool {
 
 /// Returns the error of a start at woodward's descriptor limit. Its errno tells a health check that
 /// the service is not to blame.
-pub(crate) fn limit_reached() -> SpawnError {
+pub fn limit_reached() -> SpawnError {
     let step = format!(
         "woodward has reached its limit of {} file descriptors (raise it with `ulimit -Hn` or LimitNOFILE=)",
         reserve::limit()

@@ -40,7 +40,7 @@ pub fn spawn_library_thread(name: &str, body: impl FnOnce() + Send + 'static) ->
 /// Keeps this thread, and the threads that it starts, in the current working directory when the
 /// program calls `chdir`. They keep the umask and the root directory too, so they must not run the
 /// program's code.
-pub(crate) fn pin_working_directory() {
+pub fn pin_working_directory() {
     // If a seccomp filter forbids the call, only a program that changes its directory is affected.
     let _ = unshare(CloneFlags::CLONE_FS);
 }
@@ -50,12 +50,12 @@ type Body = Box<dyn FnOnce() + Send>;
 /// Starts threads for the program's code on behalf of a thread that has pinned its working
 /// directory. They get the signal mask of the spawner's creator, and share its working directory
 /// and umask.
-pub(crate) struct ThreadSpawner(mpsc::Sender<Body>);
+pub struct ThreadSpawner(mpsc::Sender<Body>);
 
 impl ThreadSpawner {
     /// Starts the spawner's own thread, which exits when the spawner is dropped. All threads get
     /// this name.
-    pub(crate) fn start(name: &'static str) -> io::Result<ThreadSpawner> {
+    pub fn start(name: &'static str) -> io::Result<ThreadSpawner> {
         let mask = SigSet::thread_get_mask()?;
         let (sender, bodies) = mpsc::channel::<Body>();
 
@@ -70,7 +70,7 @@ impl ThreadSpawner {
         Ok(ThreadSpawner(sender))
     }
 
-    pub(crate) fn spawn(&self, body: impl FnOnce() + Send + 'static) {
+    pub fn spawn(&self, body: impl FnOnce() + Send + 'static) {
         // This cannot fail, because the thread receives until the sender is dropped.
         let _ = self.0.send(Box::new(body));
     }
@@ -78,7 +78,7 @@ impl ThreadSpawner {
 
 /// Starts a detached thread. If that fails, `body` is dropped here, and a panic of its destructor
 /// is ignored.
-pub(crate) fn spawn_or_drop(name: &str, body: impl FnOnce() + Send + 'static) {
+pub fn spawn_or_drop(name: &str, body: impl FnOnce() + Send + 'static) {
     let thread = thread::Builder::new().name(name.to_owned());
     let _ = catch_unwind(AssertUnwindSafe(|| thread.spawn(body)));
 }

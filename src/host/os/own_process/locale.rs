@@ -19,7 +19,7 @@ static IS_COERCED: LazyLock<bool> = LazyLock::new(|| {
 
 /// Sets `LC_CTYPE` in a program's environment if Python would, unless the file gives it another
 /// value.
-pub(crate) fn coerce(environment: &mut Arc<Vec<(String, String)>>) {
+pub fn coerce(environment: &mut Arc<Vec<(String, String)>>) {
     let value =
         environment.iter().find(|(name, _)| name == VARIABLE).map(|(_, value)| value.clone());
     if *IS_COERCED && value == std::env::var(VARIABLE).ok() {

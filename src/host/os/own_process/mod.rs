@@ -1,13 +1,13 @@
 //! Sets up woodward's own process: its signals, memory, async runtime and run state.
 
-pub(crate) mod descriptors;
+pub mod descriptors;
 pub mod detach;
-pub(crate) mod library_thread;
-pub(crate) mod locale;
+pub mod library_thread;
+pub mod locale;
 pub mod memory;
-pub(crate) mod run_state;
-pub(crate) mod runtime;
-pub(crate) mod signal_pipe;
-pub(crate) mod stop_signals;
-pub(crate) mod umask;
-pub(crate) mod watches;
+pub mod run_state;
+pub mod runtime;
+pub mod signal_pipe;
+pub mod stop_signals;
+pub mod umask;
+pub mod watches;

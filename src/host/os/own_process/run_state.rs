@@ -79,7 +79,7 @@ pub async fn removal_of(file: PathBuf) {
 
 /// Locks a directory until the result is dropped. systemd-tmpfiles deletes old files in `/tmp`, but
 /// skips locked directories.
-pub(crate) fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
+pub fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
     fs::File::open(directory).ok().filter(|directory| directory.try_lock_shared().is_ok())
 }
 
@@ -112,7 +112,7 @@ fn watch_removals(directory: &Path) -> io::Result<Watches> {
 }
 
 /// Returns a descriptor that has priority data after each change of the mount table.
-pub(crate) fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
+pub fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
     let table = OwnedFd::from(procfs::OWN.open("mountinfo")?);
     // SAFETY: an owned descriptor stays the same and open as long as its owner.
     Ok(unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?)
@@ -120,7 +120,7 @@ pub(crate) fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Registers a non-blocking descriptor with the async runtime, so that a task can wait until it is
 /// readable.
-pub(crate) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an owned descriptor stays the same and open as long as its owner.
     Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
 }

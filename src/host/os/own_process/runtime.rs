@@ -29,7 +29,7 @@ pub fn long_lived() -> io::Result<Runtime> {
 /// Enlarges the kernel's table of descriptors, so that it has room for about a thousand services.
 /// Call this before starting a thread. Once threads share the table, each enlargement takes many
 /// milliseconds, because the kernel waits for an RCU grace period.
-pub(crate) fn reserve_descriptors() {
+pub fn reserve_descriptors() {
     const HIGHEST: i32 = 4095;
     if let Ok(copy) = fcntl(io::stdin(), FcntlArg::F_DUPFD_CLOEXEC(HIGHEST)) {
         let _ = nix::unistd::close(copy);
@@ -38,7 +38,7 @@ pub(crate) fn reserve_descriptors() {
 
 /// Names this process after its first argument. The keeper starts the daemon as `/proc/self/exe`,
 /// which `ps` would show as `exe`.
-pub(crate) fn name_after_program() {
+pub fn name_after_program() {
     let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if let Some(Ok(name)) =
         program.file_name().map(|name| std::ffi::CString::new(name.as_encoded_bytes()))

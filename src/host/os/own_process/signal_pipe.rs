@@ -23,7 +23,7 @@ extern "C" fn write_number(signal: libc::c_int) {
 }
 
 /// Catches signals until it is dropped. Only one may exist at a time.
-pub(crate) struct SignalPipe {
+pub struct SignalPipe {
     reader: PipeReader,
     _writer: PipeWriter,
     previous: Vec<(Signal, SigAction)>,

@@ -33,7 +33,7 @@ static SIGNALS: [(Signal, OnceLock<libc::sigaction>); 3] = [
 
 /// A signal that has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StopSignal {
+pub enum StopSignal {
     /// SIGTERM or SIGINT, which only woodward handles.
     Exclusive,
     /// SIGTERM or SIGINT, for which the program has a handler too.
@@ -43,10 +43,10 @@ pub(crate) enum StopSignal {
 }
 
 /// The reading end of the pipe.
-pub(crate) struct StopSignals(pipe::Receiver);
+pub struct StopSignals(pipe::Receiver);
 
 impl StopSignals {
-    pub(crate) async fn next(&mut self) -> Option<StopSignal> {
+    pub async fn next(&mut self) -> Option<StopSignal> {
         let byte = self.0.read_u8().await.ok()?;
         [StopSignal::Exclusive, StopSignal::Shared, StopSignal::Hangup]
             .into_iter()
@@ -115,7 +115,7 @@ fn deliver(signal: i32, replaced: &libc::sigaction, is_shared: bool) {
 }
 
 /// Opens the pipe. Call it once in each process, before [`install_handlers`].
-pub(crate) fn open_pipe() -> io::Result<StopSignals> {
+pub fn open_pipe() -> io::Result<StopSignals> {
     let (sender, receiver) = pipe::pipe()?;
     SIGNAL_PIPE.store(sender.into_nonblocking_fd()?.into_raw_fd(), Ordering::Relaxed);
     READER.store(nix::unistd::getpid().as_raw(), Ordering::Relaxed);
@@ -123,7 +123,7 @@ pub(crate) fn open_pipe() -> io::Result<StopSignals> {
 }
 
 /// Installs the handler. The signals then no longer terminate the program.
-pub(crate) fn install_handlers() -> io::Result<()> {
+pub fn install_handlers() -> io::Result<()> {
     let action =
         SigAction::new(SigHandler::SigAction(handle), SaFlags::SA_RESTART, SigSet::empty());
 
@@ -145,7 +145,7 @@ pub(crate) fn install_handlers() -> io::Result<()> {
 
 /// Exits without running exit handlers, because that of a driver library may wait for the very call
 /// that hangs.
-pub(crate) fn exit_at_once(status: i32) -> ! {
+pub fn exit_at_once(status: i32) -> ! {
     // SAFETY: the call takes no pointers.
     unsafe { libc::_exit(status) }
 }

@@ -1,5 +1,9 @@
 //! The daemon's umask. Its own files have fixed modes, but the files that it creates for the user,
 //! such as the logs of services, follow the umask that woodward was started with.
+//!
+//! The daemon sets its own umask to 022. Services are children of the keeper, which keeps the umask
+//! that woodward was started with. Code that also runs outside the daemon sets the mode of each
+//! directory that other users must enter. Log files and saved layers follow the original umask.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -14,13 +18,13 @@ const OWN: u32 = 0o022;
 static INHERITED: OnceLock<u32> = OnceLock::new();
 
 /// Sets the daemon's own umask, and returns the inherited one.
-pub(crate) fn set_own() -> u32 {
+pub fn set_own() -> u32 {
     *INHERITED.get_or_init(|| umask(Mode::from_bits_truncate(OWN)).bits())
 }
 
 /// Gives a file or directory that was just created with `mode` the permissions of the inherited
 /// umask.
-pub(crate) fn apply_inherited(new: &File, mode: u32) -> io::Result<()> {
+pub fn apply_inherited(new: &File, mode: u32) -> io::Result<()> {
     let Some(&inherited) = INHERITED.get() else { return Ok(()) };
     // Linux applies no umask in a directory that has a default ACL.
     if mode & inherited == mode & OWN || has_acl(new) {

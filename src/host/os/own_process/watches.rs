@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use tokio::io::{Interest, unix::AsyncFd};
-
-use crate::util::sync::Locked;
-use crate::util::task::boxed;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::boxed;
 
 /// How long an instance stays open after its watches were removed.
 const CLOSE_DELAY: Duration = Duration::from_millis(50);
@@ -30,14 +29,14 @@ impl AsRawFd for Instance {
 
 /// The watches of one inotify instance. Dropping them removes them at once, and closes the instance
 /// later.
-pub(crate) struct Watches {
+pub struct Watches {
     instance: Arc<AsyncFd<Instance>>,
     added: Mutex<BTreeSet<WatchDescriptor>>,
 }
 
 impl Watches {
     /// Creates an instance without watches. It must be called inside a tokio runtime.
-    pub(crate) fn new() -> io::Result<Watches> {
+    pub fn new() -> io::Result<Watches> {
         let instance = Instance(Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?);
         // SAFETY: the instance owns its descriptor, which stays the same and open as long as its
         // owner.
@@ -47,14 +46,14 @@ impl Watches {
     }
 
     /// Watches a path. It blocks on the file system.
-    pub(crate) fn add(&self, path: &Path, events: AddWatchFlags) -> io::Result<WatchDescriptor> {
+    pub fn add(&self, path: &Path, events: AddWatchFlags) -> io::Result<WatchDescriptor> {
         let watch = self.instance.get_ref().0.add_watch(path, events)?;
         self.added.locked().insert(watch);
         Ok(watch)
     }
 
     /// Waits for the next events. It is safe to cancel.
-    pub(crate) async fn events(&self) -> io::Result<Vec<InotifyEvent>> {
+    pub async fn events(&self) -> io::Result<Vec<InotifyEvent>> {
         let read = |instance: &Instance| instance.0.read_events().map_err(io::Error::from);
         let events = self.instance.async_io(Interest::READABLE, read).await?;
 

@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use woodward_model::util::input::hang::is_on_device;
+use woodward_model::util::{block_devices, mounts};
+
 use crate::os::procfs::{self, Process};
-use crate::util::input::hang::is_on_device;
-use crate::util::{block_devices, mounts};
 
 /// A search may hang on another process's memory or file server. It then returns what it has found.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns each process that has a file or a directory at or below `point`, like `bash (pid 812)`.
-pub(crate) fn users_below(point: &Path) -> Vec<String> {
+pub fn users_below(point: &Path) -> Vec<String> {
     let (top, point) = (point.to_owned(), point.to_owned());
     let is_below =
         move |link: PathBuf| fs::read_link(link).is_ok_and(|file| file.starts_with(&top));
@@ -29,7 +30,7 @@ pub(crate) fn users_below(point: &Path) -> Vec<String> {
 
 /// Returns each process that uses a device without a mount point here. It has a file there from
 /// before `umount -l`, or it is in another mount namespace that has the device.
-pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
+pub fn users_of_device(device: &Path) -> Vec<String> {
     let Ok(number) = device.metadata().map(|it| it.rdev()) else { return Vec::new() };
     let is_device = move |source: &Path| {
         block_devices::resolve(source)

@@ -18,7 +18,7 @@ const WRAPPER_NAME: &str = "woodward-ctr";
 const REMOTE_WRAPPER_NAME: &str = "woodward-remote";
 
 /// What the main process of a service stands for.
-pub(crate) enum Wrapped {
+pub enum Wrapped {
     /// The service is not a container, or its processes are not on this host.
     Nothing,
     /// The container has not started yet.
@@ -27,13 +27,13 @@ pub(crate) enum Wrapped {
 }
 
 /// The first process of a container.
-pub(crate) struct ContainerProcess {
+pub struct ContainerProcess {
     pid: i32,
     wrapper: i32,
 }
 
 /// Returns the container of the service whose main process is `main`.
-pub(crate) fn wrapped_by(main: i32) -> Wrapped {
+pub fn wrapped_by(main: i32) -> Wrapped {
     let wrapper = procfs::of(main);
     if !wrapper.has_name(WRAPPER_NAME) {
         return Wrapped::Nothing;
@@ -55,7 +55,7 @@ pub(crate) fn wrapped_by(main: i32) -> Wrapped {
 
 /// Marks this process as a wrapper.
 #[cfg(feature = "full")]
-pub(crate) fn name_wrapper() {
+pub fn name_wrapper() {
     // Without the name, the service is only measured as an ordinary one.
     if let Ok(name) = std::ffi::CString::new(WRAPPER_NAME) {
         let _ = nix::sys::prctl::set_name(&name);
@@ -65,7 +65,7 @@ pub(crate) fn name_wrapper() {
 /// Makes the container's first process known for the rest of this wrapper's life. `None` means that
 /// it is not on this host.
 #[cfg(feature = "full")]
-pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
+pub fn announce(first: Option<i32>) -> Option<ContainerProcess> {
     let found = first.and_then(|pid| Some((pid, procfs::of(pid).open("cgroup").ok()?)));
     // Unlike `prctl`, this file names the process whichever thread writes it. If that fails, the
     // service only lacks its figures.
@@ -82,7 +82,7 @@ pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
 /// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it
 /// runs in another PID namespace.
 #[cfg(feature = "full")]
-pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
+pub fn find_by_id(id: &str, pid: i32) -> Option<i32> {
     let is_member = |pid: &i32| cgroups_of_main_thread(*pid).as_str().contains(id);
     if !has_container_id(id) {
         return None;
@@ -119,7 +119,7 @@ fn cgroup_of(pid: i32, controller: &str) -> Option<(PathBuf, bool)> {
 }
 
 /// The cgroup of a container for one controller.
-pub(crate) struct ContainerCgroup {
+pub struct ContainerCgroup {
     directory: PathBuf,
     is_v1: bool,
 }
@@ -137,20 +137,20 @@ impl ContainerCgroup {
 
     /// Returns whether the OOM killer has killed a process in this memory cgroup.
     #[cfg(feature = "full")]
-    pub(crate) fn has_oom_kills(&self) -> bool {
+    pub fn has_oom_kills(&self) -> bool {
         let events = self.read("memory.oom_control", "memory.events").unwrap_or_default();
         events.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count != "0")
     }
 }
 
 impl ContainerProcess {
-    pub(crate) fn pid(&self) -> i32 {
+    pub fn pid(&self) -> i32 {
         self.pid
     }
 
     /// Returns the container's cgroup for a controller, unless the container shares it with the
     /// wrapper.
-    pub(crate) fn cgroup(&self, controller: &str) -> Option<ContainerCgroup> {
+    pub fn cgroup(&self, controller: &str) -> Option<ContainerCgroup> {
         let (group, is_v1) = cgroup_of(self.pid, controller)?;
         let (outside, _) = cgroup_of(self.wrapper, controller)?;
         // An init in the container may have moved itself into a cgroup below the container's.
@@ -174,7 +174,7 @@ impl ContainerProcess {
 
     /// Returns whether a socket in the container's network namespace listens on a TCP port, other
     /// than on a loopback address.
-    pub(crate) fn is_listening(&self, port: u16) -> bool {
+    pub fn is_listening(&self, port: u16) -> bool {
         let listeners = crate::os::channels::address_holders::tcp_listeners(procfs::of(self.pid));
         listeners.iter().any(|(address, _)| address.port() == port && !address.ip().is_loopback())
     }
@@ -182,7 +182,7 @@ impl ContainerProcess {
 
 /// Moves a process into the cgroups of this process's parent, so that it outlives this service.
 #[cfg(feature = "full")]
-pub(crate) fn move_to_parent_cgroups(pid: i32) {
+pub fn move_to_parent_cgroups(pid: i32) {
     let groups = cgroups_of_main_thread(nix::unistd::getppid().as_raw());
     for (controllers, group) in groups.entries() {
         let directory = match controllers {

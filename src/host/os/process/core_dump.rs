@@ -7,9 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_model::safe_path;
+use woodward_model::util::input::{READ_TIMEOUT, hang};
+
 use crate::os::procfs;
-use crate::safe_path;
-use crate::util::input::{READ_TIMEOUT, hang};
 
 /// Where systemd-coredump stores cores, as `core.COMMAND.UID.BOOT.PID.TIME` with an optional
 /// extension.
@@ -23,7 +24,7 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 const ANY: char = '\0';
 
 /// What is known about a core dump.
-pub(crate) struct Found {
+pub struct Found {
     /// A description for an event.
     pub text: String,
     /// The core file, if it was seen.
@@ -31,7 +32,7 @@ pub(crate) struct Found {
 }
 
 /// Returns whether the default action of a signal is to dump core.
-pub(crate) fn dumps_core(signal: i32) -> bool {
+pub fn dumps_core(signal: i32) -> bool {
     use libc::{
         SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ,
     };
@@ -41,7 +42,7 @@ pub(crate) fn dumps_core(signal: i32) -> bool {
 
 /// Searches for the core of a process that ran in `directory`, or of its child. Returns `None` if
 /// cores go to files and there is none.
-pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
+pub async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
     let setting = |name: &str| procfs::text(format!("sys/kernel/{name}"));
     let pattern = setting("core_pattern")?;
     let dumped = |file: PathBuf, more: &str| {

@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::unistd::geteuid;
+use woodward_model::plan::Identity;
+use woodward_model::safe_path;
+use woodward_model::util::input::hang;
+use woodward_model::util::input::limits::CREDENTIALS_SIZE;
+use woodward_model::util::secrets::collection::remember;
 
 use super::program;
 use crate::os::SpawnError;
-use crate::plan::Identity;
-use crate::safe_path;
-use crate::util::input::hang;
-use crate::util::input::limits::CREDENTIALS_SIZE;
-use crate::util::secrets::collection::remember;
 
 /// The base directory that is used if no other will do.
 const LAST_BASE: &str = "/dev/shm";
@@ -32,12 +32,12 @@ const MAX_INSTALLED: usize = 256;
 /// The names and contents of a service's credentials. It has no `Debug`, so that it cannot be
 /// logged.
 #[derive(PartialEq)]
-pub(crate) struct Secrets(Vec<(String, Vec<u8>)>);
+pub struct Secrets(Vec<(String, Vec<u8>)>);
 
 impl Secrets {
     /// Has the contents masked in excerpts of output. `sources` are the files that they were read
     /// from.
-    pub(crate) fn remember(&self, service: &str, sources: &[(String, PathBuf)]) {
+    pub fn remember(&self, service: &str, sources: &[(String, PathBuf)]) {
         for ((_, contents), (_, file)) in self.0.iter().zip(sources) {
             let source = format!("credential {} of {service}", file.display());
             remember(&source, &[String::from_utf8_lossy(contents).into_owned()]);
@@ -46,7 +46,7 @@ impl Secrets {
 }
 
 /// Reads the source files without blocking the event loop.
-pub(crate) async fn read(sources: Vec<(String, PathBuf)>) -> Result<Secrets, SpawnError> {
+pub async fn read(sources: Vec<(String, PathBuf)>) -> Result<Secrets, SpawnError> {
     let paths: Vec<&Path> = sources.iter().map(|(_, path)| path.as_path()).collect();
     let sources = sources.clone();
     hang::in_background("credentials", &paths, move || read_all(&sources)).await
@@ -101,7 +101,7 @@ fn prepare_base(base: &Path) -> io::Result<()> {
 }
 
 /// The credential directories of one daemon's services. Only the daemon's main thread changes them.
-pub(crate) struct CredentialStore {
+pub struct CredentialStore {
     /// The possible locations of the directory that contains one directory for each service.
     roots: Vec<PathBuf>,
 }
@@ -109,7 +109,7 @@ pub(crate) struct CredentialStore {
 impl CredentialStore {
     /// Creates the store for a run state directory. Nothing is written until a service has
     /// credentials.
-    pub(crate) fn new(run: Option<&Path>) -> CredentialStore {
+    pub fn new(run: Option<&Path>) -> CredentialStore {
         let id = match run.and_then(|run| run.metadata().ok()) {
             Some(run) => format!("{:x}-{:x}", run.dev(), run.ino()),
             None => std::process::id().to_string(),
@@ -144,14 +144,14 @@ impl CredentialStore {
     }
 
     /// Returns the directory of a service whose credentials are installed.
-    pub(crate) fn directory(&self, path: &str) -> Option<PathBuf> {
+    pub fn directory(&self, path: &str) -> Option<PathBuf> {
         Some(self.existing_root()?.join(directory_name(path)))
             .filter(|directory| directory.is_dir())
     }
 
     /// Replaces the directory of a service with one that has these credentials, readable only by
     /// the service's user.
-    pub(crate) fn install(
+    pub fn install(
         &self,
         path: &str,
         identity: &Identity,
@@ -173,7 +173,7 @@ impl CredentialStore {
 
     /// Has the credentials masked that an earlier run has installed. Their sources may have changed
     /// since.
-    pub(crate) fn remember_installed(&self) {
+    pub fn remember_installed(&self) {
         let Some(root) = self.existing_root() else { return };
         let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
 
@@ -187,7 +187,7 @@ impl CredentialStore {
     }
 
     /// Removes the credentials of a service.
-    pub(crate) fn remove(&self, path: &str) {
+    pub fn remove(&self, path: &str) {
         let Some(root) = self.existing_root() else { return };
         remove_directory(&root.join(directory_name(path)));
         // This fails while other services have credentials.
@@ -195,7 +195,7 @@ impl CredentialStore {
     }
 
     /// Removes the credentials of all services except those that `paths` returns.
-    pub(crate) fn retain(&self, paths: impl FnOnce() -> Vec<Arc<str>>) {
+    pub fn retain(&self, paths: impl FnOnce() -> Vec<Arc<str>>) {
         let Some(root) = self.existing_root() else { return };
         let kept: HashSet<PathBuf> =
             paths().iter().map(|path| root.join(directory_name(path))).collect();
@@ -234,6 +234,6 @@ fn remove_directory(directory: &Path) {
     if let Err(error) = fs::remove_dir_all(directory)
         && error.kind() != ErrorKind::NotFound
     {
-        tracing::warn!(%error, directory = %directory.display(), "cannot remove a service's credentials");
+        tracing::warn!(target: "woodward::os::process::credentials", %error, directory = %directory.display(), "cannot remove a service's credentials");
     }
 }

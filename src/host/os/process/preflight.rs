@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use woodward_keeper::image::Step;
+use woodward_model::util::input::{self, hang};
+use woodward_model::util::values::encoding;
 
 use super::program::{self, StartDetails};
 use crate::os::{Program, SpawnError};
-use crate::util::input::{self, hang};
-use crate::util::values::encoding;
 
 /// Linux reads this much of a script's first line.
 const SHEBANG_LENGTH: usize = 256;
@@ -38,7 +38,7 @@ fn execution_error(directory: &Path, file: &Path) -> Option<i32> {
 }
 
 /// Returns the paths at which a start looks for `program`, and its working directory.
-pub(crate) fn places_of(program: &Program) -> Vec<PathBuf> {
+pub fn places_of(program: &Program) -> Vec<PathBuf> {
     let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
     let name = program.command.first().map_or("", String::as_str);
     let directories = if name.contains('/') { "" } else { program::search_path(program) };
@@ -50,7 +50,7 @@ pub(crate) fn places_of(program: &Program) -> Vec<PathBuf> {
 
 /// Fails with the error that a start of `program` would have now. `is_directory_created` says
 /// whether a missing working directory will exist by then. It blocks on the file system.
-pub(crate) fn check(
+pub fn check(
     program: &Program,
     is_directory_created: &dyn Fn(&Path) -> bool,
 ) -> Result<(), SpawnError> {

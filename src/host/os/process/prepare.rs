@@ -10,13 +10,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use woodward_model::util::input::hang::{self, Task};
+use woodward_model::util::task::boxed;
+use woodward_model::util::values::encoding;
+
 use super::program;
 use crate::os::keeper::client::{Client, LocalEvent};
 use crate::os::keeper::slots::Table;
 use crate::os::{Launch, Program, Role, SpawnError};
-use crate::util::input::hang::{self, Task};
-use crate::util::task::boxed;
-use crate::util::values::encoding;
 
 /// A start that waits for a file system.
 pub(in crate::os) struct PendingStart {

@@ -14,9 +14,9 @@ use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use woodward_model::util::sort::StableSort;
 
 use crate::os::procfs::{self, Stat};
-use crate::util::sort::StableSort;
 
 /// The environment variable that marks the processes of a generation. Its value is
 /// `path#generation`.
@@ -195,7 +195,7 @@ pub(in crate::os) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
 
 /// Returns whether the kernel lacks `pidfd_open`, as RHEL 8 does, or a container runtime blocks the
 /// call.
-pub(crate) fn lacks_pidfd_open() -> bool {
+pub fn lacks_pidfd_open() -> bool {
     pidfd(std::process::id() as i32)
         .is_err_and(|e| matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)))
 }
@@ -213,7 +213,7 @@ pub fn ends_within(pid: i32, time: Duration) -> bool {
 /// Returns whether a process will never run its own code again, because each of its threads is
 /// exiting or has SIGKILL pending. Its descriptors stay open for as long as one thread is stuck in
 /// the kernel.
-pub(crate) fn is_dying(pid: i32) -> bool {
+pub fn is_dying(pid: i32) -> bool {
     const PF_EXITING: u64 = 0x4;
     const PF_SIGNALED: u64 = 0x400;
     const SIGKILL_BIT: u64 = 1 << (libc::SIGKILL - 1);

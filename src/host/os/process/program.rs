@@ -11,15 +11,15 @@ use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::unistd::{Gid, Uid};
 use woodward_keeper::image::{self, Ids, Image, Step};
 use woodward_keeper::wire::KILLED_ON_ENTRY;
+use woodward_model::plan::accounts::{self, User};
+use woodward_model::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
+use woodward_model::plan::{Bound, Identity, Resource, Stdin};
+use woodward_model::safe_path::{self, Directory, NewDirectories};
+use woodward_model::util::fstab::BareMounts;
+use woodward_model::util::input;
+use woodward_model::util::values::encoding;
 
 use crate::os::{Program, SpawnError, procfs};
-use crate::plan::accounts::{self, User};
-use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
-use crate::plan::{Bound, Identity, Resource, Stdin};
-use crate::safe_path::{self, Directory, NewDirectories};
-use crate::util::fstab::BareMounts;
-use crate::util::input;
-use crate::util::values::encoding;
 
 /// Returns the directories in which the program is searched.
 pub(in crate::os) fn search_path(program: &Program) -> &str {
@@ -305,7 +305,7 @@ fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u6
         .and_then(|text| text.trim().parse().ok())
         .filter(|most| *most < hard && is_allowed(*most));
     let most = files.unwrap_or(own.rlim_max);
-    tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a resource limit (rlimit) is higher than woodward is allowed to set; using the highest allowed value");
+    tracing::warn!(target: "woodward::os::process::program", child = path, limit = ?what, wanted = hard, most, "a resource limit (rlimit) is higher than woodward is allowed to set; using the highest allowed value");
     (resource, soft.min(most), most)
 }
 

@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::atomic_file;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::encoding;
 
 use crate::os::Stat;
 use crate::os::clock;
-use crate::util::atomic_file;
-use crate::util::sort::StableSort;
-use crate::util::values::encoding;
 
 /// The variable that gives the directory of the files to the wrapper and to the cleanup.
 const VARIABLE: &str = "WOODWARD_CONTAINER_RECORDS";
 
 /// A container that has started.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct StartedContainer {
+pub struct StartedContainer {
     /// The path of its service.
     pub path: String,
     pub name: String,
@@ -30,13 +30,13 @@ pub(crate) struct StartedContainer {
 }
 
 impl StartedContainer {
-    pub(crate) fn new(path: String, name: String, first: Option<i32>) -> StartedContainer {
+    pub fn new(path: String, name: String, first: Option<i32>) -> StartedContainer {
         StartedContainer { path, name, first: first.map(|pid| (pid, clock::started(pid))) }
     }
 
     /// Returns whether its first process is on this host, so that its exit needs no engine to be
     /// seen.
-    pub(crate) fn is_visible(&self) -> bool {
+    pub fn is_visible(&self) -> bool {
         self.first.is_some()
     }
 
@@ -48,7 +48,7 @@ impl StartedContainer {
 
     /// Returns its first process, if that is on this host and has not exited.
     #[cfg(feature = "full")]
-    pub(crate) fn first_process(&self) -> Option<crate::os::sidecar::Process> {
+    pub fn first_process(&self) -> Option<crate::os::sidecar::Process> {
         // The PID is checked after it was opened, because it could be reused in between.
         let process = crate::os::sidecar::Process::open(self.first?.0).ok()?;
         self.may_be_running().then_some(process)
@@ -56,7 +56,7 @@ impl StartedContainer {
 
     /// Returns a command that lists this container if it runs. Unlike `docker inspect`, the command
     /// fails only if the engine does not answer, and not if the container has been removed.
-    pub(crate) fn listing_command(&self) -> Vec<String> {
+    pub fn listing_command(&self) -> Vec<String> {
         // The filter is a regular expression, and some engines match it with a leading slash.
         let filter = format!("--filter=name=^/?{}$", self.listed_name().replace('.', "[.]"));
         ["docker", "ps", "--format={{.Names}}", &filter].map(str::to_owned).to_vec()
@@ -64,7 +64,7 @@ impl StartedContainer {
 
     /// Returns whether the output of [`Self::listing_command`] has this container. The output may
     /// also have the client's warnings.
-    pub(crate) fn is_listed_in(&self, output: &str) -> bool {
+    pub fn is_listed_in(&self, output: &str) -> bool {
         output.lines().any(|line| line == self.listed_name())
     }
 
@@ -74,7 +74,7 @@ impl StartedContainer {
     }
 
     /// Returns the clause with which a stop reports this container.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         format!(
             "the container {} of {} may still be running, because the Docker Engine has not confirmed its stop",
             self.name, self.path
@@ -83,7 +83,7 @@ impl StartedContainer {
 }
 
 /// Returns what an operator can do about the containers with these names.
-pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
     format!(
         "when the Docker Engine answers again, run docker stop {}",
         names.collect::<Vec<_>>().join(" ")
@@ -91,21 +91,21 @@ pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The directory with a file for each started container.
-pub(crate) struct StartedContainers(PathBuf);
+pub struct StartedContainers(PathBuf);
 
 impl StartedContainers {
-    pub(crate) fn in_run_state(run: &Path) -> StartedContainers {
+    pub fn in_run_state(run: &Path) -> StartedContainers {
         let directory = run.join("docker-containers");
         StartedContainers(std::path::absolute(&directory).unwrap_or(directory))
     }
 
     /// Returns the directory that the daemon has named. A wrapper in a systemd unit has none.
     #[cfg(feature = "full")]
-    pub(crate) fn from_daemon() -> Option<StartedContainers> {
+    pub fn from_daemon() -> Option<StartedContainers> {
         std::env::var_os(VARIABLE).map(|directory| StartedContainers(directory.into()))
     }
 
-    pub(crate) fn variable(&self) -> (&'static str, String) {
+    pub fn variable(&self) -> (&'static str, String) {
         (VARIABLE, encoding::from_path(&self.0))
     }
 
@@ -113,7 +113,7 @@ impl StartedContainers {
         self.0.join(format!("{}.json", name.replace('/', "+")))
     }
 
-    pub(crate) fn add(&self, container: &StartedContainer) -> io::Result<()> {
+    pub fn add(&self, container: &StartedContainer) -> io::Result<()> {
         atomic_file::create_public_directory(&self.0)?;
         atomic_file::replace_unsynced(
             &self.file(&container.name),
@@ -122,17 +122,17 @@ impl StartedContainers {
         )
     }
 
-    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+    pub fn remove(&self, name: &str) -> io::Result<()> {
         atomic_file::remove_unsynced(&self.file(name))
     }
 
     /// Returns the container with this name, if it may be running.
-    pub(crate) fn find(&self, name: &str) -> Option<StartedContainer> {
+    pub fn find(&self, name: &str) -> Option<StartedContainer> {
         read(&self.file(name))
     }
 
     /// Returns the containers that may be running, in the order of their services' paths.
-    pub(crate) fn all(&self) -> Vec<StartedContainer> {
+    pub fn all(&self) -> Vec<StartedContainer> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         let files = entries
             .map(|entry| entry.path())
@@ -144,7 +144,7 @@ impl StartedContainers {
     }
 
     /// Returns the paths of the services whose container is seen to run on this host.
-    pub(crate) fn paths_running_here(&self) -> Vec<String> {
+    pub fn paths_running_here(&self) -> Vec<String> {
         let local = self.all().into_iter().filter(StartedContainer::is_visible);
         local.map(|container| container.path).collect()
     }

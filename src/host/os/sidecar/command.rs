@@ -26,7 +26,7 @@ pub async fn run(command: &[String]) -> Result<(), String> {
 
 /// Like [`run`]. If they are given, `main_pid` becomes `MAINPID`, and `output` becomes stdout and
 /// stderr.
-pub(crate) async fn run_probe(
+pub async fn run_probe(
     command: &[String],
     main_pid: Option<i32>,
     output: Option<&OwnedFd>,

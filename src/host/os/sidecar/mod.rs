@@ -36,11 +36,11 @@ use tokio::io::unix::AsyncFd;
 
 use crate::os::procfs;
 
-pub(crate) use super::cgroups::cgroup::delegation::is_controller_blocked;
+pub use super::cgroups::cgroup::delegation::is_controller_blocked;
 pub use super::cgroups::cgroup::delegation::{
     child_of, clear_v1, has_guests, kill_with, lend, lent,
 };
-pub(crate) use command::run_probe;
+pub use command::run_probe;
 pub use command::{Running, asked, output, run};
 pub use forward::{Passing, State};
 
@@ -125,7 +125,7 @@ pub fn execute(command: &[OsString], without: &[&str]) -> io::Error {
 
 /// Replaces the environment of this process, which must not have started a thread.
 #[cfg(feature = "full")]
-pub(crate) fn replace_environment(variables: std::collections::BTreeMap<OsString, OsString>) {
+pub fn replace_environment(variables: std::collections::BTreeMap<OsString, OsString>) {
     // SAFETY: the process has only one thread, so nothing reads the environment meanwhile.
     unsafe { nix::libc::clearenv() };
     for (name, value) in variables {
@@ -214,7 +214,7 @@ impl Process {
 
     /// Sends a signal, which may be a real-time signal.
     #[cfg(feature = "full")]
-    pub(crate) fn signal(&self, signal: i32) -> io::Result<()> {
+    pub fn signal(&self, signal: i32) -> io::Result<()> {
         let none = std::ptr::null::<libc::siginfo_t>();
         // SAFETY: the pidfd is open, and a null `siginfo_t` pointer is allowed.
         let sent = unsafe {
@@ -225,7 +225,7 @@ impl Process {
 
     /// Returns whether the process has exited.
     #[cfg(feature = "full")]
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         poll(&mut [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
     }
 

@@ -14,12 +14,12 @@ use nix::errno::Errno;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use woodward_keeper::image::Step;
+use woodward_model::util::values::quantities::show_cpus;
 
 use super::{
     Settings, StageError, StageMessage, check, isolate, mounts, read_only, rights, scheduling,
     seccomp, variables,
 };
-use crate::util::values::quantities::show_cpus;
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
 const FAILED: u8 = 126;

@@ -15,7 +15,7 @@
 //! * Any other verdict: the start has failed, for that reason.
 //! * Nothing: the process was killed during the setup.
 
-mod enter;
+pub mod enter;
 mod isolate;
 mod mounts;
 mod read_only;
@@ -33,12 +33,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use woodward_keeper::image::{Image, Step};
 use woodward_keeper::rights::{Mounting, capable, mounting};
+use woodward_model::plan::Bound;
+use woodward_model::plan::scheduling::Scheduling;
+use woodward_model::util::values::encoding;
 
 use super::process::program::{self, StartDetails, Variables};
 use super::{Program, SpawnError};
-use crate::plan::Bound;
-use crate::plan::scheduling::Scheduling;
-use crate::util::values::encoding;
 
 pub use enter::enter;
 pub use isolate::handles;

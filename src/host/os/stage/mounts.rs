@@ -10,8 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::mounts::{self, Mount};
+
 use super::{Mounts, StageError, check};
-use crate::util::mounts::{self, Mount};
 
 /// The device nodes that are available with `harden = "strict"`.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];

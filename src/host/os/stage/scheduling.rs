@@ -3,9 +3,9 @@
 use std::fs;
 
 use woodward_keeper::image::Step;
+use woodward_model::plan::scheduling::{CpuScheduling, IoScheduling};
 
 use super::{Settings, StageError, check};
-use crate::plan::scheduling::{CpuScheduling, IoScheduling};
 
 const IOPRIO_WHO_PROCESS: libc::c_long = 1;
 const IOPRIO_CLASS_SHIFT: u32 = 13;

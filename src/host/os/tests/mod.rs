@@ -294,8 +294,10 @@ async fn the_environment_and_process_settings_are_applied() {
             program.working_directory = Some(home.clone());
             program.identity.umask = Some(0o027);
             program.identity.nice = Some(7);
-            program.identity.limits =
-                vec![(crate::plan::Resource::Core, 0, 0), (crate::plan::Resource::Nofile, 64, 128)];
+            program.identity.limits = vec![
+                (woodward_model::plan::Resource::Core, 0, 0),
+                (woodward_model::plan::Resource::Nofile, 64, 128),
+            ];
         })
         .await;
     assert_eq!(output, format!("always of this start\n{}\n0027\n7\n0\n64\n", home.display()));

@@ -5,19 +5,19 @@ use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::values::pluralize;
 
 use super::condition::ProblemKind;
 use super::problems::{OpenProblem, ProblemList};
-use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::EventData;
 use crate::record::format::{is_within, leaf, parent, span};
 use crate::record::state::ChildState;
-use crate::util::values::pluralize;
 
 /// The number of a path's latest events among which its last exit is looked for.
-pub(crate) const LATEST_EVENTS: usize = 24;
+pub const LATEST_EVENTS: usize = 24;
 /// The list is polled, and can have thousands of problems. Only this many get details.
 const MAX_DETAILED: usize = 20;
 const MAX_LINES: usize = 3;
@@ -25,11 +25,11 @@ const MAX_LINES: usize = 3;
 /// A supervisor that gave up, or a service whose own restart limit made it do so.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Level {
-    pub path: String,
+pub struct Level {
+    pub(crate) path: String,
     /// The limit that was used up here, if that is known. A supervisor also gives up when its
     /// start fails.
-    pub limit: Option<UsedLimit>,
+    pub(crate) limit: Option<UsedLimit>,
 }
 
 /// A limit of `intensity` restarts in `period` seconds.
@@ -57,7 +57,7 @@ impl ProblemList {
     /// Adds the escalation and the last lines to the worst problems. `rows` returns at least the
     /// records at and below a path, and `events` the latest events of exactly one path, oldest
     /// first.
-    pub(crate) fn add_details(
+    pub fn add_details(
         &mut self,
         rows: &dyn Fn(&str) -> Vec<ChildState>,
         events: &dyn Fn(&str) -> Vec<FactLine>,

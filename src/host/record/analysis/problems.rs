@@ -8,18 +8,18 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::sort::StableSort;
 
 use crate::record::analysis::condition::{ProblemKind, Report, RowFault};
 use crate::record::analysis::escalation::Level;
 use crate::record::format::is_within;
 use crate::record::state::Cause;
-use crate::util::sort::StableSort;
 
 /// How urgent a problem or a message is. The names are the usual values of Alertmanager's
 /// `severity` label.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Severity {
+pub enum Severity {
     /// No action is needed. An open problem never has this severity.
     Info,
     /// An operator should have a look.
@@ -30,7 +30,7 @@ pub(crate) enum Severity {
 }
 
 impl Severity {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Severity::Info => "info",
             Severity::Warning => "warning",
@@ -42,7 +42,7 @@ impl Severity {
 /// The open problems of one daemon, worst first, and its silences.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ProblemList {
+pub struct ProblemList {
     pub problems: Vec<OpenProblem>,
     pub silences: Vec<Silence>,
 }
@@ -50,12 +50,12 @@ pub(crate) struct ProblemList {
 impl ProblemList {
     /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the
     /// rows were current.
-    pub(crate) fn derive(report: &Report, now: u64) -> ProblemList {
+    pub fn derive(report: &Report, now: u64) -> ProblemList {
         ProblemList::merge([ProblemList { problems: report.problems(now), silences: Vec::new() }])
     }
 
     /// Joins the lists of several daemons, with the most urgent problems first.
-    pub(crate) fn merge(lists: impl IntoIterator<Item = ProblemList>) -> ProblemList {
+    pub fn merge(lists: impl IntoIterator<Item = ProblemList>) -> ProblemList {
         let mut all = ProblemList::default();
         for list in lists {
             all.problems.extend(list.problems);
@@ -67,7 +67,7 @@ impl ProblemList {
     }
 
     /// Keeps what is at, above or below one of `tops`, or keeps a service there down.
-    pub(crate) fn about(mut self, tops: &[String]) -> ProblemList {
+    pub fn about(mut self, tops: &[String]) -> ProblemList {
         let is_related =
             |path: &String| tops.iter().any(|top| is_within(path, top) || is_within(top, path));
 
@@ -79,7 +79,7 @@ impl ProblemList {
 
     /// Makes one entry of everything that a daemon cannot write. Programs get separate entries,
     /// because they look for the kinds.
-    pub(crate) fn with_storage_joined(mut self) -> ProblemList {
+    pub fn with_storage_joined(mut self) -> ProblemList {
         let mut joined: Vec<OpenProblem> = Vec::new();
 
         for problem in self.problems {
@@ -107,12 +107,12 @@ impl ProblemList {
     }
 
     /// Returns whether a problem that is not over has `warning` in its cause.
-    pub(crate) fn explains(&self, warning: &str) -> bool {
+    pub fn explains(&self, warning: &str) -> bool {
         self.problems.iter().any(|problem| !problem.recovering && problem.cause.contains(warning))
     }
 
     /// Returns whether a problem or a silence has exactly this path, which need not have a row.
-    pub(crate) fn mentions(&self, path: &str) -> bool {
+    pub fn mentions(&self, path: &str) -> bool {
         let paths = self.problems.iter().map(|problem| &problem.path);
         !path.is_empty()
             && paths.chain(self.silences.iter().map(|silence| &silence.path)).any(|it| it == path)
@@ -123,7 +123,7 @@ impl ProblemList {
 /// give-up.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct OpenProblem {
+pub struct OpenProblem {
     /// The service, supervisor or failover group. It is empty for a problem of the host.
     pub path: String,
     pub kind: ProblemKind,
@@ -166,19 +166,19 @@ pub(crate) struct OpenProblem {
 impl OpenProblem {
     /// Returns the key by which every list is sorted before it is cut. The problems that need
     /// attention come first, then the silenced ones, and then those that are recovering.
-    pub(crate) fn rank(&self) -> (bool, bool, Reverse<Severity>) {
+    pub fn rank(&self) -> (bool, bool, Reverse<Severity>) {
         (self.recovering, self.silence.is_some(), Reverse(self.severity))
     }
 
     /// Returns those of the affected paths that are not running.
-    pub(crate) fn also_down(&self) -> Vec<String> {
+    pub fn also_down(&self) -> Vec<String> {
         let running: HashSet<&String> = self.still_running.iter().collect();
         self.affected.iter().filter(|path| !running.contains(path)).cloned().collect()
     }
 
     /// Returns the problem for a fault that began at `since`. A client uses this where no daemon
     /// keeps a list.
-    pub(crate) fn of(fault: &RowFault, since: u64) -> OpenProblem {
+    pub fn of(fault: &RowFault, since: u64) -> OpenProblem {
         OpenProblem {
             path: fault.path.clone(),
             kind: fault.kind.clone(),
@@ -203,7 +203,7 @@ impl OpenProblem {
 
 /// Names the first paths and counts the others, as in `a, b and 3 more`. Returns `None` without
 /// paths.
-pub(crate) fn name_first(paths: &[String], most: usize) -> Option<String> {
+pub fn name_first(paths: &[String], most: usize) -> Option<String> {
     let (named, others) = paths.split_at(paths.len().min(most));
 
     match others.len() {
@@ -214,7 +214,7 @@ pub(crate) fn name_first(paths: &[String], most: usize) -> Option<String> {
 }
 
 /// Returns the headline of a fault.
-pub(crate) fn summary(fault: &RowFault) -> String {
+pub fn summary(fault: &RowFault) -> String {
     let what = match &fault.kind {
         kind if fault.path.is_empty() => {
             return kind.event().map_or(kind.name(), |event| event.subject).to_owned();
@@ -257,7 +257,7 @@ pub(crate) fn summary(fault: &RowFault) -> String {
 /// An operator's request not to announce the problems at or below a path for some time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Silence {
+pub struct Silence {
     /// The silenced path. It is empty for a silence of everything, including the problems of the
     /// host.
     pub path: String,

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::{ByApply, Time};
+use woodward_model::util::hash::FastMap;
 
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::format::parent;
-use crate::util::hash::FastMap;
 
 /// The reason why a child was restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub struct Counts {
 /// The counters of all children. The values are boxed, because a hash table allocates up to twice
 /// as many slots as it uses.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(FastMap<Box<str>, Box<ChildTally>>);
+pub struct Tally(FastMap<Box<str>, Box<ChildTally>>);
 
 #[derive(Debug, Default)]
 struct ChildTally {
@@ -129,7 +129,7 @@ impl Tally {
     }
 
     /// Updates the counters for an event of the history, and returns how many restarts it adds.
-    pub(crate) fn count_restarts(&mut self, fact: &FactLine) -> u32 {
+    pub fn count_restarts(&mut self, fact: &FactLine) -> u32 {
         let total = |tally: &Tally| tally.counts(&fact.path).restarts.values().sum::<u64>();
         let before = total(self);
 

@@ -11,6 +11,8 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::fstat;
 use nix::sys::statvfs::fstatvfs;
+use woodward_model::plan::supervisord::with_program_names;
+use woodward_model::util::terminal::inert;
 
 use super::console_loss::Loss;
 use super::detached_log::{detached_log, prepare_write};
@@ -18,7 +20,6 @@ use super::init_log::InitLog;
 use super::sink_thread::{JobHandler, note_progress};
 use super::supervisord::Entry;
 use crate::os::channels::pipe;
-use crate::plan::supervisord::with_program_names;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Notice;
@@ -28,7 +29,6 @@ use crate::record::output::raw_lines::RawLines;
 use crate::record::output::stream::Batch;
 use crate::record::{EventCallback, Line};
 use crate::settings::Format;
-use crate::util::terminal::inert;
 
 /// A job for the console thread.
 #[derive(Debug)]
@@ -436,7 +436,7 @@ pub(in crate::record) fn is_one_stream() -> bool {
 }
 
 /// Returns a message that is neither an event nor a service's output as a line of JSON.
-pub(crate) fn json_message(text: &str) -> String {
+pub fn json_message(text: &str) -> String {
     serde_json::json!({ "at": crate::os::clock::wall(), "path": "", "text": text.trim_end() })
         .to_string()
         + "\n"

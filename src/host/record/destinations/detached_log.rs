@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::fstat;
 use nix::unistd::{dup2_stderr, dup2_stdout, ftruncate};
+use woodward_model::plan::ChildPath;
 
 use super::console::{LOG, is_one_stream};
 use crate::os::procfs;
-use crate::plan::ChildPath;
 use crate::record::Places;
 
 /// The size above which a log is rotated. One rotated file is kept.
@@ -26,7 +26,7 @@ const MAX_NAME: usize = 253;
 /// Returns the file of the service `path` beside `log`, such as `shop+web.log`. No ID contains a
 /// `+`, so different paths have different files. The instances of a template share one. Returns
 /// `None` if the name would be too long.
-pub(crate) fn service_log(log: &Path, path: &str) -> Option<PathBuf> {
+pub fn service_log(log: &Path, path: &str) -> Option<PathBuf> {
     let name = format!("{}.log", ChildPath::new(path).planned().replace('/', "+"));
 
     (name.contains('+') && name.len() <= MAX_NAME).then(|| log.with_file_name(name))

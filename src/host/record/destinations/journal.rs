@@ -18,6 +18,10 @@
 //! come from [`super::diagnostics`]. Only this thread ever waits for journald.
 //!
 //! The protocol is described at <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>.
+//!
+//! journald is written to without `tracing-journald`. That crate writes from the calling thread to
+//! a socket that blocks when journald hangs, and does not report refused records. woodward puts a
+//! bounded queue in front of journald, and counts and reports every loss.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -212,7 +216,7 @@ fn encode_event(line: &FactLine) -> Vec<u8> {
 }
 
 /// Returns the priority of an event. An exit is a warning only if it was a failure.
-pub(crate) fn severity(line: &FactLine) -> Weight {
+pub fn severity(line: &FactLine) -> Weight {
     let has_failed = line.has_kind(EventKind::Ended) && line.is_failure();
     match kinds::find(&line.kind) {
         _ if has_failed => Weight::Warning,

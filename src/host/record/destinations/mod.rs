@@ -2,7 +2,7 @@
 
 pub mod console;
 mod console_loss;
-pub(crate) mod detached_log;
+pub mod detached_log;
 pub(super) mod diagnostics;
 mod init_log;
 pub(super) mod journal;

@@ -22,10 +22,10 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use woodward_model::plan::Overflow;
 
 use crate::os::channels::pipe::SEGMENT;
 use crate::os::clock;
-use crate::plan::Overflow;
 use crate::record::output::stream::Batch;
 
 /// How long the thread pauses when its queue is empty after a job with events.

@@ -9,6 +9,10 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tracing::Dispatch;
+use woodward_model::plan::supervisord::DropIn;
+use woodward_model::plan::{Output, Overflow, Stamp, WorkerPlan};
+use woodward_model::util::mounts;
+use woodward_model::util::sync::Locked;
 
 use super::console::{self, Console, StdStream};
 use super::detached_log;
@@ -16,8 +20,6 @@ use super::diagnostics::Diagnostics;
 use super::journal::{self, JournalWriter};
 use super::sink_thread::{Queue, SinkThread};
 use super::supervisord::{self, Entry};
-use crate::plan::supervisord::DropIn;
-use crate::plan::{Output, Overflow, Stamp, WorkerPlan};
 use crate::record::events::fact::FactLine;
 use crate::record::events::history;
 use crate::record::events::kinds::EventKind;
@@ -29,8 +31,6 @@ use crate::record::output::logger::Logger;
 use crate::record::output::stream::{Batch, Sink, Source, StreamName};
 use crate::record::{EventCallback, Places};
 use crate::settings::{self, Level};
-use crate::util::mounts;
-use crate::util::sync::Locked;
 
 type FileThread = Arc<SinkThread<file_writer::Job>>;
 
@@ -76,7 +76,7 @@ pub(in crate::record) struct Sinks {
 
 /// Returns whether this user could not read its own records. A volatile journal has no files for
 /// single users.
-pub(crate) fn is_journal_unreadable() -> bool {
+pub fn is_journal_unreadable() -> bool {
     let is_denied = |directory: &std::path::PathBuf| {
         let access =
             nix::unistd::access(&directory.join("system.journal"), nix::unistd::AccessFlags::R_OK);
@@ -85,7 +85,7 @@ pub(crate) fn is_journal_unreadable() -> bool {
     };
 
     !nix::unistd::geteuid().is_root()
-        && crate::util::input::list("/run/log/journal".as_ref())
+        && woodward_model::util::input::list("/run/log/journal".as_ref())
             .unwrap_or_default()
             .iter()
             .any(is_denied)

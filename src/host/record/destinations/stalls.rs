@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use woodward_model::util::task::boxed;
+
 use super::sinks::Sinks;
 use crate::record::events::kinds::EventKind;
 use crate::record::{EventCallback, format};
-use crate::util::task::boxed;
 
 /// How long a destination may accept none of its waiting lines before that is a problem.
 const PROBLEM_AFTER: Duration = Duration::from_secs(60);

@@ -5,20 +5,21 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use woodward_model::plan::supervisord::{DropIn, Level, Program, with_program_names};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::terminal;
+
 use super::console::StdStream;
 use super::sink_thread::{JobHandler, Queue, SinkThread, note_progress};
 use super::sinks::Sinks;
 use crate::os::channels::syslog;
 use crate::os::clock;
-use crate::plan::supervisord::{DropIn, Level, Program, with_program_names};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::files::permissions::LogPermissions;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::output::stream::{Batch, StreamName};
 use crate::record::{Record, format};
-use crate::util::report::print_stderr;
-use crate::util::terminal;
 
 /// The kinds of events whose place on the console the activity log takes.
 const REPLACED_KINDS: &[EventKind] = &[
@@ -45,7 +46,7 @@ const REPLACED_KINDS: &[EventKind] = &[
 ];
 
 /// Output of a program with `stdout_events_enabled` or `stderr_events_enabled`.
-pub(crate) struct ProgramOutput {
+pub struct ProgramOutput {
     pub path: Arc<str>,
     pub generation: u64,
     /// `stdout` or `stderr`.
@@ -261,29 +262,26 @@ impl Sinks {
 
 impl Record {
     /// Returns the options of a daemon that was started as `supervisord`.
-    pub(crate) fn drop_in(&self) -> Option<&DropIn> {
+    pub fn drop_in(&self) -> Option<&DropIn> {
         self.0.sinks.supervisord.drop_in.as_ref()
     }
 
     /// Writes a line to supervisord's activity log. Without that log, only an error is printed.
-    pub(crate) fn log_activity(&self, level: Level, message: &str) {
+    pub fn log_activity(&self, level: Level, message: &str) {
         if self.0.sinks.supervisord.drop_in.is_none() && level >= Level::Error {
-            tracing::warn!("{message}");
+            tracing::warn!(target: "woodward::record::destinations::supervisord", "{message}");
         }
         self.0.sinks.log_activity(level, &with_program_names(message), None);
     }
 
     /// Writes text to woodward's standard output or error without waiting.
-    pub(crate) fn print(&self, text: Vec<u8>, is_error: bool) {
+    pub fn print(&self, text: Vec<u8>, is_error: bool) {
         let out = if is_error { StdStream::Error } else { StdStream::Output };
         self.0.sinks.print(out, Entry { text, repeats: None });
     }
 
     /// Sets the receiver of the output that is meant for event listeners.
-    pub(crate) fn observe_program_output(
-        &self,
-        observer: impl Fn(ProgramOutput) + Send + Sync + 'static,
-    ) {
+    pub fn observe_program_output(&self, observer: impl Fn(ProgramOutput) + Send + Sync + 'static) {
         self.0.sinks.supervisord.observer.get_or_init(|| Box::new(observer));
     }
 }

@@ -23,11 +23,12 @@ use crate::record::analysis::problems::Severity;
 use crate::record::format;
 use crate::record::state::{Cause, Wanted};
 
-pub(crate) type Fields = Map<String, Value>;
+pub type Fields = Map<String, Value>;
 
 impl FactLine {
     /// Encodes an event. `text` is one clause for operators, which no code reads.
-    pub(crate) fn new(
+    #[doc(hidden)]
+    pub fn new(
         at: u64,
         incident: u64,
         path: &str,
@@ -42,7 +43,8 @@ impl FactLine {
     }
 
     /// Decodes the event, whichever release has recorded it.
-    pub(crate) fn event(&self) -> EventData<'_> {
+    #[doc(hidden)]
+    pub fn event(&self) -> EventData<'_> {
         let mut event = EventData::decode(self);
         sentences::complete(&mut event, self);
         event
@@ -50,7 +52,8 @@ impl FactLine {
 
     /// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was
     /// stopped or finished its work.
-    pub(crate) fn tree_failure(&self) -> Option<Cause> {
+    #[doc(hidden)]
+    pub fn tree_failure(&self) -> Option<Cause> {
         match self.event() {
             EventData::TreeEnded { failure: Some(failure), .. } => Some(failure),
             _ => sentences::tree_failure(self),
@@ -58,21 +61,25 @@ impl FactLine {
     }
 
     /// Adds data that does not depend on the kind of the event, such as [`Marks`].
-    pub(crate) fn with_part<'a>(mut self, part: impl Part<'a>) -> FactLine {
+    #[doc(hidden)]
+    pub fn with_part<'a>(mut self, part: impl Part<'a>) -> FactLine {
         self.add_part(part);
         self
     }
 
-    pub(crate) fn add_part<'a>(&mut self, part: impl Part<'a>) {
+    #[doc(hidden)]
+    pub fn add_part<'a>(&mut self, part: impl Part<'a>) {
         part.write(&mut self.fields, "");
     }
 
     /// Decodes data that does not depend on the kind of the event.
-    pub(crate) fn part<'a, P: Part<'a>>(&'a self) -> P {
+    #[doc(hidden)]
+    pub fn part<'a, P: Part<'a>>(&'a self) -> P {
         P::read(self, "")
     }
 
-    pub(crate) fn marks(&self) -> Marks<'_> {
+    #[doc(hidden)]
+    pub fn marks(&self) -> Marks<'_> {
         self.part()
     }
 
@@ -88,14 +95,16 @@ impl FactLine {
     /// Returns the event without its times, which differ between copies that were corrected for a
     /// clock change.
     #[cfg(feature = "full")]
-    pub(crate) fn without_times(&self) -> FactLine {
+    #[doc(hidden)]
+    pub fn without_times(&self) -> FactLine {
         let mut timeless = FactLine { at: 0, ..self.clone() };
         timeless.fields.remove("until");
         timeless
     }
 
     /// Adds to a `tree_ended` event why the tree has given up.
-    pub(crate) fn add_tree_failure(&mut self, failure: &Cause) {
+    #[doc(hidden)]
+    pub fn add_tree_failure(&mut self, failure: &Cause) {
         let cause = failure.give_up_text();
         let failure = Some(failure.clone());
 
@@ -110,7 +119,8 @@ impl FactLine {
     }
 
     /// Records the standing that the event gives its child, unless the event says the same already.
-    pub(crate) fn add_standing(&mut self, CauseAndIntent { cause, wanted }: CauseAndIntent) {
+    #[doc(hidden)]
+    pub fn add_standing(&mut self, CauseAndIntent { cause, wanted }: CauseAndIntent) {
         if cause.is_none() || wanted.is_some() || cause != stated_cause(&EventData::decode(self)) {
             OrNull(cause).write(&mut self.fields, STATE_CAUSE);
             wanted.write(&mut self.fields, WANTED);
@@ -123,7 +133,8 @@ impl FactLine {
 
     /// Returns the standing that the event gives its child, or `None` if the child keeps the one
     /// that it got in the incident `previous`.
-    pub(crate) fn standing(&self, previous: u64) -> Option<CauseAndIntent> {
+    #[doc(hidden)]
+    pub fn standing(&self, previous: u64) -> Option<CauseAndIntent> {
         if self.has_standing() {
             return Some(CauseAndIntent {
                 cause: Field::read(self, STATE_CAUSE),
@@ -169,21 +180,21 @@ pub(super) fn stated_cause(event: &EventData<'_>) -> Option<Cause> {
 }
 
 /// A value that is stored in the field `name`, or in several fields with names of their own.
-pub(crate) trait Field<'a>: Sized {
+pub trait Field<'a>: Sized {
     /// Takes a field that is missing or has another type for absent.
     fn read(line: &'a FactLine, name: &str) -> Self;
     fn write(self, fields: &mut Fields, name: &str);
 }
 
 /// A group of fields that events of several kinds can have.
-pub(crate) trait Part<'a>: Field<'a> {}
+pub trait Part<'a>: Field<'a> {}
 
 /// Generates [`EventData`], its encoder and its decoder. Each variant has the name of its kind.
 macro_rules! events {
     ($($(#[$doc:meta])* $variant:ident { $($field:ident: $type:ty),* })*) => {
         /// What has happened, with its data.
         #[derive(Clone, Debug, PartialEq)]
-        pub(crate) enum EventData<'a> {
+        pub enum EventData<'a> {
             $($(#[$doc])* $variant { $($field: $type),* },)*
             /// An event of a kind that has no data of its own.
             Plain(EventKind),
@@ -215,7 +226,7 @@ macro_rules! parts {
     ($($(#[$doc:meta])* struct $part:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, Default, PartialEq)]
-        pub(crate) struct $part<'a> {
+        pub struct $part<'a> {
             $($(#[$field_doc])* pub $field: $type,)*
         }
 
@@ -278,7 +289,7 @@ impl<'a> Field<'a> for &'a str {
 
 /// A value whose absence is stored as `null`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct OrNull<T>(pub Option<T>);
+pub struct OrNull<T>(pub Option<T>);
 
 impl<'a, T: Json<'a>> Field<'a> for OrNull<T> {
     fn read(line: &'a FactLine, name: &str) -> Self {

@@ -5,14 +5,15 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::StableSort;
+
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::packed::{PackedEvent, PackedEvents};
 use super::steady::steady;
-use crate::plan::ChildPath;
 use crate::record::format::{is_within, range_within};
 use crate::settings::Settings;
-use crate::util::sort::StableSort;
 
 /// The events of each path, oldest first.
 #[derive(Debug)]

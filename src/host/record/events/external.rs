@@ -9,12 +9,12 @@ use super::typed::External;
 
 /// Starts the `status_text` of an external child whose provider cannot be observed. The reason
 /// follows it.
-pub(crate) const STATE_UNKNOWN: &str = "external, state unknown: ";
+pub const STATE_UNKNOWN: &str = "external, state unknown: ";
 
 /// What an external child has learned about its provider. It is stored in the fields of `ready` and
 /// `ended` events.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Link {
+pub struct Link {
     /// The path of the provider.
     pub provider: String,
     /// The node that has reported the provider's state.
@@ -32,7 +32,7 @@ pub(crate) struct Link {
 
 /// The reason why an external child no longer counts as up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub enum Change {
     Stopped,
     Down,
     Restarted,
@@ -69,7 +69,7 @@ impl Link {
     }
 
     /// Describes the change without its cause, such as `acs/manager moved from gas01 to gas02`.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let Link { provider, node, .. } = self;
         match &self.change {
             None => format!("{provider} on {node}"),
@@ -100,7 +100,7 @@ impl Link {
 
 /// Rewords an event of an external child, which has no process. `link` is what made it ready or
 /// made it exit.
-pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
+pub fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     line.add_part(External { external: true, ..External::default() });
     line.text = match (what, link) {
         (What::Started, _) => "waiting for the external service".to_owned(),
@@ -124,12 +124,7 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
 
 /// Rewords an event of an external child that stands for a device. `change` says why the device no
 /// longer counts as present.
-pub(crate) fn reword_for_device(
-    line: &mut FactLine,
-    what: What,
-    device: &str,
-    change: Option<&str>,
-) {
+pub fn reword_for_device(line: &mut FactLine, what: What, device: &str, change: Option<&str>) {
     line.add_part(External { device: Some(device), ..External::default() });
     line.text = match (what, change) {
         (What::Started, _) => format!("waiting for the device {device}"),

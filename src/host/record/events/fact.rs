@@ -16,10 +16,10 @@ use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{
     ByApply, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time, What,
 };
+use woodward_model::plan::{Probe, WorkerPlan, container};
 
 use super::kinds::EventKind;
 use super::typed::{End, EventData, Marks, ProgramError, Restart, StartFailure, TreeOutcome};
-use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
 
@@ -118,7 +118,8 @@ impl FactLine {
 
     /// Creates the event that charges the failure of `path` to a dependency. It belongs to the
     /// dependency's incident, and can stand for the failures of several generations.
-    pub(crate) fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
+    #[doc(hidden)]
+    pub fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
         let text =
             format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
         FactLine::new(at, incident.0, path, 0, EventData::DependencyDown { dependency }, text)
@@ -141,7 +142,8 @@ impl FactLine {
     }
 
     /// Creates an event of woodward's own that has no data. `text` is one clause for operators.
-    pub(crate) fn plain(
+    #[doc(hidden)]
+    pub fn plain(
         at: u64,
         incident: u64,
         path: &str,
@@ -153,12 +155,14 @@ impl FactLine {
     }
 
     /// Returns the kind as an enum.
-    pub(crate) fn event_kind(&self) -> EventKind {
+    #[doc(hidden)]
+    pub fn event_kind(&self) -> EventKind {
         EventKind::named(&self.kind)
     }
 
     /// Returns whether the event is of this kind.
-    pub(crate) fn has_kind(&self, kind: EventKind) -> bool {
+    #[doc(hidden)]
+    pub fn has_kind(&self, kind: EventKind) -> bool {
         self.kind == kind.name()
     }
 
@@ -174,7 +178,8 @@ impl FactLine {
     }
 
     /// Returns whether the event is an exit by SIGKILL for which woodward knows no sender.
-    pub(crate) fn is_unexplained_kill(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_unexplained_kill(&self) -> bool {
         // Every event of a restart is tested, and decoding all of them would slow it down.
         if !self.has_kind(EventKind::Ended) && !self.has_kind(EventKind::StartFailed) {
             return false;
@@ -197,7 +202,8 @@ impl FactLine {
 
     /// Names the timer of `guard lock` as the possible sender of an unexplained SIGKILL. The timer
     /// kills the guard itself, which therefore cannot report it.
-    pub(crate) fn suspect_fuse(&mut self) {
+    #[doc(hidden)]
+    pub fn suspect_fuse(&mut self) {
         if self.has_kind(EventKind::Ended) {
             self.text = format!("{ENDED}SIGKILL");
         }
@@ -705,8 +711,9 @@ fn tree_ended(how: TreeEnd) -> (EventData<'static>, String) {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::plan::Output;
+
     use super::*;
-    use crate::plan::Output;
     use woodward_engine::Gen;
 
     const PATHS: [&str; 4] = ["acs", "acs/logging", "acs/logging/channel", "acs/logging/logger"];

@@ -7,6 +7,10 @@
 //!
 //! The CRC-32 checksum covers the bytes of the event. Incomplete or damaged lines are skipped, so a
 //! power cut loses only the last moment's events. `history.jsonl` is rotated by size.
+//!
+//! Queries read the history from its end (`host/record/events/history_tail.rs`). Availability needs
+//! all of it, so the daemon keeps the result between queries
+//! (`host/record/analysis/availability/cache.rs`).
 
 use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
@@ -138,7 +142,7 @@ pub(in crate::record) fn create_directory(directory: &Path) -> io::Result<()> {
 ///
 /// The event is written as its `Serialize` implementation would write it. That implementation takes
 /// twice as long, because it escapes each key, and a restart records four events.
-pub(crate) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
+pub fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
     fn put(into: &mut Vec<u8>, key: &str, value: &impl Serialize) {
         into.extend_from_slice(key.as_bytes());
         // Serializing strings, numbers and booleans into memory cannot fail.
@@ -198,7 +202,7 @@ pub(in crate::record) fn verified(line: &[u8]) -> Option<&[u8]> {
     (sum == crc32(fact)).then_some(fact)
 }
 
-pub(crate) fn history_file(directory: &Path) -> PathBuf {
+pub fn history_file(directory: &Path) -> PathBuf {
     directory.join("history.jsonl")
 }
 

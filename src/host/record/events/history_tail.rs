@@ -24,7 +24,7 @@ pub(in crate::record) type Files = Vec<(File, u64)>;
 /// Returns the last events of a history and a run state, oldest first, as [`history::read_with`]
 /// does for all events. `is_first` sees the events newest first. Reading ends with the first event
 /// that it accepts.
-pub(crate) fn read_back_to(
+pub fn read_back_to(
     directory: Option<&Path>,
     run: Option<&Path>,
     is_first: &mut dyn FnMut(&FactLine) -> bool,
@@ -48,7 +48,7 @@ pub(crate) fn read_back_to(
 
 /// Calls `each` with the events of a history and a run state, oldest first, from the first daemon of
 /// the last boot in which a tree was started. The events are decoded once, and not collected.
-pub(crate) fn visit_last_run(
+pub fn visit_last_run(
     directory: Option<&Path>,
     run: Option<&Path>,
     each: &mut dyn FnMut(FactLine),
@@ -89,7 +89,7 @@ pub(in crate::record) fn kind_finder(kind: EventKind) -> Finder<'static> {
 
 /// Calls `each` with the events of a history about `top` from the time `since` on, newest first,
 /// until it returns `Break`.
-pub(crate) fn visit_back_to(
+pub fn visit_back_to(
     directory: &Path,
     top: &str,
     since: u64,
@@ -116,7 +116,7 @@ pub(crate) fn visit_back_to(
 
 /// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back
 /// to which it is searched.
-pub(crate) fn last_of_paths(
+pub fn last_of_paths(
     directory: Option<&Path>,
     run: &Path,
     mut paths: BTreeMap<String, u64>,

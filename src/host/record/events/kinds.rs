@@ -7,7 +7,7 @@
 
 use std::sync::LazyLock;
 
-use crate::util::hash::FastMap;
+use woodward_model::util::hash::FastMap;
 
 /// The severity of an event, as a syslog priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ macro_rules! kinds {
     ($($variant:ident $name:literal $weight:ident $subject:literal $text:literal;)*) => {
         /// The kind of an event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub(crate) enum EventKind {
+        pub enum EventKind {
             $(#[doc = $subject] $variant,)*
             /// A kind that another version has recorded.
             Unknown,
@@ -50,7 +50,7 @@ macro_rules! kinds {
 
         impl EventKind {
             /// Returns the name that appears in recorded events.
-            pub(crate) const fn name(self) -> &'static str {
+            pub const fn name(self) -> &'static str {
                 match self {
                     $(EventKind::$variant => $name,)*
                     EventKind::Unknown => "unknown",
@@ -509,7 +509,7 @@ pub(super) fn position(name: &str) -> Option<usize> {
 }
 
 /// Returns the description of a kind, or `None` if this version does not know it.
-pub fn find(name: &str) -> Option<&'static Kind> {
+pub(crate) fn find(name: &str) -> Option<&'static Kind> {
     KINDS.get(position(name)?)
 }
 
@@ -534,7 +534,7 @@ mod tests {
     fn catalog() -> String {
         let mut text =
             "# The explanations that `journalctl -x` shows for woodward's records. Install in /usr/lib/systemd/catalog/;\n\
-             # journalctl --update-catalog reads it. Generated from src/record/events/kinds.rs.\n"
+             # journalctl --update-catalog reads it. Generated from src/host/record/events/kinds.rs.\n"
                 .to_owned();
         for kind in KINDS {
             text.push_str(&format!(
@@ -558,7 +558,7 @@ mod tests {
 
     #[test]
     fn the_catalog_file_matches_the_table() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("units/woodward.catalog");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../units/woodward.catalog");
         if std::env::var_os("WOODWARD_UPDATE").is_some() {
             std::fs::write(&path, catalog()).expect("written");
         }

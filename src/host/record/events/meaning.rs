@@ -16,11 +16,11 @@ use crate::record::{Who, format};
 
 /// The longest time between a failure and the event that charges it to a dependency, in
 /// milliseconds.
-pub(crate) const BLAME_DELAY: u64 = 2000;
+pub const BLAME_DELAY: u64 = 2000;
 
 /// What an event means for the child that it is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Meaning<'a> {
+pub enum Meaning<'a> {
     /// A daemon has started. Unless it `follows` another one, incident and generation numbers start
     /// over.
     DaemonStart {
@@ -92,16 +92,16 @@ pub(crate) enum Meaning<'a> {
 
 /// An entry of the list of problems, as it was when it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Opened<'a> {
+pub struct Opened<'a> {
     /// The kind of event that usually starts such a problem.
-    pub kind: EventKind,
+    pub(crate) kind: EventKind,
     /// Whether the root should be up and is not, as opposed to being impaired or having crashed
     /// once.
-    pub is_outage: bool,
+    pub(crate) is_outage: bool,
     /// The path of the root cause, and the sentence that describes it.
-    pub root: &'a str,
-    pub cause: &'a str,
-    pub since: u64,
+    pub(crate) root: &'a str,
+    pub(crate) cause: &'a str,
+    pub(crate) since: u64,
 }
 
 impl<'a> Opened<'a> {
@@ -114,7 +114,7 @@ impl<'a> Opened<'a> {
 
 /// How a child has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// It has exited with an error, or the external service has gone down.
     Exit,
     /// A signal that was not part of a stop has killed it.
@@ -133,7 +133,7 @@ pub(crate) enum Failure {
 
 /// What an operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Command {
+pub enum Command {
     Start,
     Stop,
     Restart,
@@ -226,7 +226,7 @@ impl Failure {
 
 impl End<'_> {
     /// Returns how the child has failed, or `None` if it has exited normally or as it was asked to.
-    pub(crate) fn failure(&self) -> Option<Failure> {
+    pub fn failure(&self) -> Option<Failure> {
         Some(match (self.reason, self.exit) {
             (Some(Reason::Sick), _) => Failure::Unhealthy,
             (Some(Reason::NotReady), _) => Failure::TimedOut,
@@ -242,7 +242,8 @@ impl End<'_> {
 
 impl FactLine {
     /// Classifies the event.
-    pub(crate) fn meaning(&self) -> Meaning<'_> {
+    #[doc(hidden)]
+    pub fn meaning(&self) -> Meaning<'_> {
         let time = |at: Option<u64>| at.map_or(self.at, |at| at.min(self.at));
 
         match self.event() {
@@ -305,25 +306,29 @@ impl FactLine {
     }
 
     /// Returns whether the event reports a failure of its child itself.
-    pub(crate) fn is_failure(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_failure(&self) -> bool {
         matches!(self.meaning(), Meaning::Failure(_))
     }
 
     /// Returns whether the child has failed, or has exited normally without a request. Either can
     /// make its supervisor give up.
-    pub(crate) fn is_unrequested_end(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_unrequested_end(&self) -> bool {
         matches!(self.meaning(), Meaning::Failure(_) | Meaning::NormalExit)
     }
 
     /// Returns whether the event takes a failure off the restart count without naming a dependency
     /// as its cause.
-    pub(crate) fn keeps_own_cause(&self) -> bool {
+    #[doc(hidden)]
+    pub fn keeps_own_cause(&self) -> bool {
         let marks = self.marks();
         marks.own_failure || marks.keeps_cause
     }
 
     /// Returns the data of an `ended` event.
-    pub(crate) fn exit(&self) -> Option<End<'_>> {
+    #[doc(hidden)]
+    pub fn exit(&self) -> Option<End<'_>> {
         if let EventData::Ended { end } = self.event() { Some(end) } else { None }
     }
 
@@ -337,50 +342,59 @@ impl FactLine {
     }
 
     /// Returns whether the event ends a saved stop that its unmounted disk still has.
-    pub(crate) fn leaves_saved_stop(&self) -> bool {
+    #[doc(hidden)]
+    pub fn leaves_saved_stop(&self) -> bool {
         self.has_kind(EventKind::Saved) && self.marks().subject.is_some()
     }
 
     /// Returns the PID of a `started` event.
-    pub(crate) fn started_pid(&self) -> Option<i32> {
+    #[doc(hidden)]
+    pub fn started_pid(&self) -> Option<i32> {
         if let EventData::Started { pid, .. } = self.event() { pid } else { None }
     }
 
     /// Returns whether the event is the start of a supervisor.
-    pub(crate) fn starts_supervisor(&self) -> bool {
+    #[doc(hidden)]
+    pub fn starts_supervisor(&self) -> bool {
         self.event() == EventData::Starting { supervisor: true }
     }
 
     /// Returns whether the event is the start of the first daemon of a run.
-    pub(crate) fn begins_run(&self) -> bool {
+    #[doc(hidden)]
+    pub fn begins_run(&self) -> bool {
         self.has_kind(EventKind::DaemonStarted)
             && self.meaning() == Meaning::DaemonStart { follows: false }
     }
 
     /// Returns the boot ID of a `daemon_started` event.
-    pub(crate) fn boot(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn boot(&self) -> Option<&str> {
         if let EventData::DaemonStarted { boot, .. } = self.event() { boot } else { None }
     }
 
     /// Returns the operator who made the request.
-    pub(crate) fn operator(&self) -> Option<Who> {
+    #[doc(hidden)]
+    pub fn operator(&self) -> Option<Who> {
         let marks = self.marks();
         Some(Who { by: marks.by?.to_owned(), text: marks.text.map(str::to_owned) })
     }
 
     /// Returns why a tree has given up, if its `tree_ended` event says so.
-    pub(crate) fn give_up_text(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn give_up_text(&self) -> Option<&str> {
         if let EventData::TreeEnded { cause, .. } = self.event() { cause } else { None }
     }
 
     /// Like [`FactLine::tree_failure`], as the text that was recorded.
-    pub(crate) fn tree_failure_text(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn tree_failure_text(&self) -> Option<&str> {
         let has_failed = self.meaning() == Meaning::TreeEnd { is_failure: true };
         has_failed.then(|| self.give_up_text().unwrap_or_else(|| self.outcome()))
     }
 
     /// Returns the epoch of the failover group that the event is about.
-    pub(crate) fn epoch(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn epoch(&self) -> Option<u64> {
         match self.event() {
             EventData::GroupGiven { epoch, .. }
             | EventData::GroupStarting { epoch }
@@ -394,12 +408,14 @@ impl FactLine {
 
     /// Returns whether an external child has exited because an operator has stopped its provider.
     /// Its supervisor handles that as a failure, but the downtime is planned.
-    pub(crate) fn is_planned_exit(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_planned_exit(&self) -> bool {
         self.has_kind(EventKind::Ended) && self.part::<External<'_>>().planned
     }
 
     /// Returns whether the event reports the end of a run.
-    pub(crate) fn ends_run(&self) -> bool {
+    #[doc(hidden)]
+    pub fn ends_run(&self) -> bool {
         use EventKind::{Declined, Done, Ended, StartFailed};
         matches!(self.event_kind(), Ended | StartFailed | Done | Declined)
     }

@@ -8,16 +8,16 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use memchr::memmem::Finder;
+use woodward_model::util::input;
 
 use super::fact::FactLine;
 use super::history_tail;
 use super::steady::steady;
 use crate::record::format::is_within;
-use crate::util::input;
 
 /// Returns the other history directories of the state directory. `own` is the history of a daemon
 /// that runs `trees`.
-pub(crate) fn directories(own: &Path, trees: &[String]) -> Vec<PathBuf> {
+pub fn directories(own: &Path, trees: &[String]) -> Vec<PathBuf> {
     let is_tree = |path: &&Path| trees.iter().any(|tree| path.ends_with(tree));
     // A history is in `STATE/ID`, or with `--state` in `STATE/ID/history`. An embedding program
     // chooses its own place.
@@ -37,7 +37,7 @@ pub(crate) fn directories(own: &Path, trees: &[String]) -> Vec<PathBuf> {
 
 /// Returns the events of `trees` from `since` on, with one list for each other history that has
 /// any. A list is oldest first, and includes the events about that history's daemons.
-pub(crate) fn events(own: &Path, trees: &[String], since: u64) -> Vec<Vec<FactLine>> {
+pub fn events(own: &Path, trees: &[String], since: u64) -> Vec<Vec<FactLine>> {
     let paths =
         trees.iter().map(|tree| format!(r#""path":"{tree}"#)).chain([r#""path":"""#.to_owned()]);
     let paths: Vec<_> = paths.map(|text| Finder::new(&text).into_owned()).collect();

@@ -101,14 +101,14 @@ impl RecentEvents {
             && !self.failing
         {
             let file = self.file.path().display();
-            tracing::error!(%file, %error, "cannot save recent events for the next daemon");
+            tracing::error!(target: "woodward::record::events::recent", %file, %error, "cannot save recent events for the next daemon");
         }
         self.failing = failed.is_some();
     }
 }
 
 /// Returns the events in a run state, oldest first. No daemon is needed.
-pub fn read(run: &Path) -> Vec<FactLine> {
+pub(crate) fn read(run: &Path) -> Vec<FactLine> {
     let mut facts = Vec::new();
     let _ = history::for_each_event(&events_file(run), |line, _| facts.push(line));
     facts

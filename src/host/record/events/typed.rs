@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{Exit, Reason, RestartReason};
 
-pub(crate) use super::codec::OrNull;
+pub use super::codec::OrNull;
 use super::codec::{Field, Fields, events, parts};
 use super::external::Change;
 use super::fact::FactLine;
@@ -215,7 +215,7 @@ pub(crate) struct LastLines(pub Vec<Line>);
 
 /// How a process or a task has exited.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct End<'a> {
+pub struct End<'a> {
     pub exit: Option<Exit>,
     /// How its supervisor has classified the exit.
     pub reason: Option<Reason>,
@@ -230,7 +230,7 @@ pub(crate) struct End<'a> {
 
 /// Why a start has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StartFailure {
+pub enum StartFailure {
     /// The program or a hook could not be run.
     Error,
     /// It exited before it was ready.
@@ -261,21 +261,21 @@ pub enum TreeOutcome {
 
 /// A supervisor's decision to restart a child.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Restart {
-    pub reason: RestartReason,
-    pub strategy: Option<Strategy>,
+pub struct Restart {
+    pub(crate) reason: RestartReason,
+    pub(crate) strategy: Option<Strategy>,
     /// The number of siblings that restart too.
-    pub others: u32,
+    pub(crate) others: u32,
     /// The restart limit that applies. Its period is in seconds, and is unknown after a long run.
-    pub intensity: u32,
-    pub period: u32,
+    pub(crate) intensity: u32,
+    pub(crate) period: u32,
 }
 
 /// The state of a revision. `Preparing` and `Switching` are under way, and each other state is an
 /// outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum RevisionState {
+pub enum RevisionState {
     /// Its `before_apply` commands or `apply_first` one-shots are running.
     Preparing,
     /// It is in effect, and its services are stopping and starting.
@@ -291,7 +291,7 @@ pub(crate) enum RevisionState {
 }
 
 impl RevisionState {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             RevisionState::Preparing => "preparing",
             RevisionState::Switching => "switching",
@@ -307,7 +307,7 @@ impl RevisionState {
 /// What has created a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum RevisionCause {
+pub enum RevisionCause {
     Run,
     /// A version of woodward without revisions has applied it.
     Found,
@@ -318,7 +318,7 @@ pub(crate) enum RevisionCause {
 
 /// Why a child is in its state after an event, and what is wanted of it, as the daemon has decided.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct CauseAndIntent {
+pub struct CauseAndIntent {
     pub cause: Option<Cause>,
     /// It is `None` if that follows from the child's kind and state.
     pub wanted: Option<Wanted>,

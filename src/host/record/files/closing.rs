@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use woodward_model::util::fstab;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
+
 use super::file_writer::Job;
 use super::log_file::LogFile;
 use crate::record::destinations::sink_thread::SinkThread;
 use crate::record::output::logger::Logger;
 use crate::record::output::stream::{Sink, Source};
 use crate::record::{Record, Stream, TIMEOUT};
-use crate::util::fstab;
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 /// A log file, with the logger token of a pipe that leads to it and the thread that writes it.
 struct Destination {
@@ -48,7 +49,7 @@ fn close(files: &[Destination]) {
 
 impl Stream {
     /// Closes the log files after the output so far. Further output opens them again.
-    pub(crate) fn close_files(&self) {
+    pub fn close_files(&self) {
         let files: Vec<Destination> = self.sources().filter_map(destination).collect();
         if files.is_empty() {
             return;
@@ -63,14 +64,14 @@ impl Stream {
 }
 
 /// Log files that stay closed until this is dropped. Their lines wait in memory.
-pub(crate) struct ClosedLogs {
+pub struct ClosedLogs {
     record: Record,
     files: Vec<Destination>,
 }
 
 impl Record {
     /// Closes the log files of all services below these mount points, after their output so far.
-    pub(crate) async fn close_logs_below(&self, points: &[PathBuf]) -> ClosedLogs {
+    pub async fn close_logs_below(&self, points: &[PathBuf]) -> ClosedLogs {
         let mut files: Vec<Destination> =
             self.0.streams.locked().within(&[]).filter_map(destination).collect();
         files.retain(|file| {

@@ -9,6 +9,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use woodward_model::safe_path;
+
 use super::log_file::{LogFile, LogFileHandle};
 use super::loss_tracking::{AppendOutcome, RETRY_EVERY};
 use crate::os::clock;
@@ -18,7 +20,6 @@ use crate::record::destinations::sinks::space_callback;
 use crate::record::output::logger::Logger;
 use crate::record::output::loss_count::UnnotedLines;
 use crate::record::output::stream::Batch;
-use crate::safe_path;
 
 /// A job for a file writer thread.
 #[derive(Debug)]

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
+use woodward_model::util::mounts;
+
 use super::history_file::HistoryFile;
 use super::loss_tracking::RETRY_EVERY;
 use super::rotate::{FileEnd, RotatingFile};
@@ -23,7 +25,6 @@ use crate::record::destinations::sink_thread::JobHandler;
 use crate::record::events::history;
 use crate::record::events::history_tail::{self, Mark};
 use crate::record::events::recent::{self, InheritedEvent, history_marker};
-use crate::util::mounts;
 
 /// A job for the history's thread.
 #[derive(Debug)]

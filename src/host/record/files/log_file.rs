@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use woodward_model::plan::{Overflow, Stamp, WorkerPlan};
+use woodward_model::util::sync::Locked;
+
 use super::file_writer::Job;
 use super::loss_tracking::{AppendOutcome, LossTrackingFile};
 use super::permissions::LogPermissions;
@@ -20,14 +23,12 @@ use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;
 use crate::os::clock;
 use crate::os::own_process::descriptors;
-use crate::plan::{Overflow, Stamp, WorkerPlan};
 use crate::record::destinations::console::{format_lines, json_message};
 use crate::record::destinations::detached_log;
 use crate::record::destinations::sink_thread::SinkThread;
 use crate::record::format;
 use crate::record::output::stream::Batch;
 use crate::settings::Format;
-use crate::util::sync::Locked;
 
 /// How long an unfinished line may keep other services from writing to the file. A program that
 /// writes a line in one go needs far less.

@@ -9,10 +9,11 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
+use woodward_model::plan::WorkerPlan;
+use woodward_model::safe_path::{self, Entry, NewDirectories};
+
 use crate::os::own_process::umask;
 use crate::os::{group_number, user_numbers};
-use crate::plan::WorkerPlan;
-use crate::safe_path::{self, Entry, NewDirectories};
 
 /// The default mode of a log file.
 pub(in crate::record) const DEFAULT_MODE: u32 = 0o640;
@@ -44,7 +45,7 @@ struct Owner {
 
 /// Creates a service's log file and its directory, for another program to append to.
 #[cfg(feature = "full")]
-pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()> {
+pub fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()> {
     let access = LogPermissions::from_plan(worker);
     let entry = access.resolve(path, None)?;
     match entry.create(access.creation_mode(None)) {

@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use woodward_engine::Time;
+use woodward_model::safe_path::{self, Accept, Entry};
+use woodward_model::util::sync::Locked;
 
 use super::permissions::{self, LogPermissions};
 use super::rotated_files::{self, DirectoryKind};
 use super::spans::Spans;
 use crate::os::clock;
 use crate::record::destinations::sink_thread::note_progress;
-use crate::safe_path::{self, Accept, Entry};
-use crate::util::sync::Locked;
 
 /// A file that is opened on first use and reopened after an error. It is rotated only between
 /// lines.
@@ -163,7 +163,7 @@ impl RotatingFile {
             && let Err(error) = safe_path::resolve(&self.path)
                 .and_then(|entry| access.apply_to_existing(&entry, &open.file))
         {
-            tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
+            tracing::warn!(target: "woodward::record::files::rotate", file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
         }
         self.max_size = max_size;
         self.keep = keep;
@@ -390,7 +390,7 @@ impl RotatingFile {
         };
 
         if !self.is_of_supervisord
-            && let Some(point) = crate::util::fstab::BareMounts::read().above(&self.path)
+            && let Some(point) = woodward_model::util::fstab::BareMounts::read().above(&self.path)
         {
             return Err(io::Error::other(point.to_string()));
         }
@@ -401,7 +401,7 @@ impl RotatingFile {
                 if self.device_id.is_none()
                     && let Err(error) = access.apply_to_existing(&entry, &file)
                 {
-                    tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
+                    tracing::warn!(target: "woodward::record::files::rotate", file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
                 }
                 OpenFile::new(file, Some(&entry))?
             }
@@ -423,7 +423,7 @@ impl RotatingFile {
             Ok(file) => {
                 if let Err(error) = access.apply_to_new(&file, self.previous.as_ref()) {
                     let file = self.path.display();
-                    tracing::warn!(%file, %error, "cannot set the owner and mode of the log file");
+                    tracing::warn!(target: "woodward::record::files::rotate", %file, %error, "cannot set the owner and mode of the log file");
                 }
                 OpenFile::new(file, None)
             }
@@ -444,7 +444,7 @@ impl RotatingFile {
         self.was_rotated = true;
         if let Err(error) = self.rename_files() {
             self.retry_at_size = open.size + (open.size / 4).max(4096);
-            tracing::warn!(file = %self.path.display(), %error, "cannot rotate the log file; it keeps growing until rotation succeeds");
+            tracing::warn!(target: "woodward::record::files::rotate", file = %self.path.display(), %error, "cannot rotate the log file; it keeps growing until rotation succeeds");
         }
     }
 

@@ -29,10 +29,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use woodward_model::safe_path::{self, Accept, Entry};
+use woodward_model::util::atomic_file;
+use woodward_model::util::sort::CollectMap;
+
 use super::permissions;
-use crate::safe_path::{self, Accept, Entry};
-use crate::util::atomic_file;
-use crate::util::sort::CollectMap;
 
 /// The most rotated files that can be configured. A higher number is a date or a year.
 const MAX_FILES: u32 = 1000;

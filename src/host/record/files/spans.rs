@@ -17,13 +17,13 @@ pub(crate) const EXACT: u64 = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     /// The inode of the file, which rotation does not change.
-    pub inode: u64,
+    pub(crate) inode: u64,
     /// The offset of the first byte.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// The time of the first line, in milliseconds since 1970.
-    pub earliest: u64,
+    pub(crate) earliest: u64,
     /// The time of the last line.
-    pub latest: u64,
+    pub(crate) latest: u64,
 }
 
 /// The spans of one log file and its rotated files, oldest first.

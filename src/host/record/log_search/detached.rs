@@ -5,10 +5,11 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::Path;
 
+use woodward_model::util::sort::StableSort;
+
 use crate::record::Line;
 use crate::record::destinations::detached_log::service_log;
 use crate::record::format::from_rfc3339;
-use crate::util::sort::StableSort;
 
 /// The lines that the logs and their rotated files have of some services.
 #[derive(Default)]

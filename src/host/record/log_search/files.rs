@@ -24,7 +24,7 @@ const CLOCK_SKEW: u64 = 60_000;
 const TAIL_MARGIN: usize = 50_000;
 
 /// Reads the matching lines of a log file and its rotated files, oldest first.
-pub struct FileCursor {
+pub(crate) struct FileCursor {
     name: PathBuf,
     /// The path that the lines are shown with.
     label: String,

@@ -2,12 +2,13 @@
 
 use std::borrow::Cow;
 
+use woodward_model::util::report::Failure;
+use woodward_model::util::terminal;
+use woodward_model::util::values::moments;
+
 use super::matcher::Matcher;
 use crate::os::clock;
 use crate::record::format;
-use crate::util::report::Failure;
-use crate::util::terminal;
-use crate::util::values::moments;
 
 /// The options that select lines or events.
 #[cfg_attr(feature = "program", derive(clap::Args))]
@@ -15,14 +16,14 @@ use crate::util::values::moments;
 pub struct Options {
     /// Show entries from this time on, such as 10m (ago), 03:12 or yesterday
     #[cfg_attr(feature = "program", arg(long, value_name = "TIME", allow_hyphen_values = true))]
-    pub(crate) since: Option<String>,
+    pub since: Option<String>,
     /// Show entries up to this time
     #[cfg_attr(feature = "program", arg(long, value_name = "TIME", allow_hyphen_values = true))]
-    pub(crate) until: Option<String>,
+    pub until: Option<String>,
     /// Show entries whose text matches; case is ignored unless REGEX contains an uppercase letter
     #[cfg_attr(feature = "program", arg(short, long, value_name = "REGEX"))]
     #[cfg_attr(all(feature = "program", not(feature = "full")), arg(hide = true))]
-    pub(crate) grep: Option<String>,
+    pub grep: Option<String>,
 }
 
 /// A time range and a pattern.
@@ -44,7 +45,7 @@ pub fn parse_time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
 /// Parses `--until`. A time of day normally means its most recent occurrence. If that is before
 /// `since`, it means the next one, so that `--since 22:00 --until 07:00` also works during the
 /// night.
-pub(crate) fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
+pub fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
     const DAY_MS: u64 = 86_400_000;
     let until = parse_time("--until", text, now)?;
     let is_time_of_day =
@@ -96,7 +97,7 @@ impl Filter {
 
     /// Returns how long a follower keeps reading: until `--until`, and a second more for lines in
     /// transit.
-    pub(crate) fn time_to_follow(&self) -> std::time::Duration {
+    pub fn time_to_follow(&self) -> std::time::Duration {
         std::time::Duration::from_millis(
             self.until.saturating_sub(clock::wall()).saturating_add(1000),
         )
@@ -108,12 +109,12 @@ impl Filter {
     }
 
     /// Returns whether any time from `earliest` to `latest` is in the range.
-    pub fn overlaps(&self, earliest: u64, latest: u64) -> bool {
+    pub(crate) fn overlaps(&self, earliest: u64, latest: u64) -> bool {
         latest >= self.since && earliest <= self.until
     }
 
     /// Returns whether `text`, as it is displayed, matches the pattern.
-    pub fn matches(&self, text: &str) -> bool {
+    pub(crate) fn matches(&self, text: &str) -> bool {
         self.grep.as_ref().is_none_or(|grep| grep.is_match(&displayed(text)))
     }
 
@@ -137,7 +138,7 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
 
 /// Removes the colour codes and other escape sequences that [`format::printable`] does not display,
 /// and returns the new length of `block`.
-pub fn strip_colours(block: &mut [u8]) -> usize {
+pub(crate) fn strip_colours(block: &mut [u8]) -> usize {
     let mut kept = 0;
     let mut from = 0;
     let mut search = 0;
@@ -191,7 +192,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::util::property_tests::seeded())]
+        #![proptest_config(woodward_model::util::property_tests::seeded())]
 
         #[test]
         fn the_block_search_misses_no_line_that_matches(

@@ -9,7 +9,7 @@ use crate::record::destinations::supervisord::strip_ansi;
 
 /// Reads the input as a record of the journal. Then checks that it is preserved as the message of a
 /// record, whichever identifier the service has chosen.
-pub(crate) fn journal_record(data: &[u8]) {
+pub fn journal_record(data: &[u8]) {
     for line in read_with_both(data).into_iter().flatten() {
         assert_survives_as_json(line);
     }
@@ -42,7 +42,7 @@ fn read_with_both(json: &[u8]) -> [Option<Line>; 2] {
 }
 
 /// Reads the input as a line in the log of a detached daemon, and as the text of such a line.
-pub(crate) fn detached_line(text: &str) {
+pub fn detached_line(text: &str) {
     if let Some(line) = detached::parse(text) {
         assert_survives_as_json(line);
     }
@@ -58,7 +58,7 @@ fn assert_survives_as_json(line: Line) {
 
 /// Checks that a control sequence never extends into the next line, or into a character of several
 /// bytes.
-pub(crate) fn control_sequences(text: &str) {
+pub fn control_sequences(text: &str) {
     let plain = strip_ansi(text.as_bytes());
     let lines: Vec<Vec<u8>> = text.split('\n').map(|line| strip_ansi(line.as_bytes())).collect();
 

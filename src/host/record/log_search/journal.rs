@@ -5,13 +5,13 @@ use std::io::{self, BufRead, BufReader};
 use std::process::Stdio;
 
 use serde::Deserialize;
+use woodward_model::util::sort::StableSort;
 
 use super::filter::Filter;
 use super::program::Program;
 use super::search::{Cursor, FoundLine, StreamKey};
 use super::warnings::Warnings;
 use crate::record::Line;
-use crate::util::sort::StableSort;
 
 /// A record as `journalctl -o json` prints it.
 #[derive(Deserialize)]
@@ -77,7 +77,7 @@ impl Record {
 }
 
 /// Reads the matching lines of some services, oldest first.
-pub struct JournalCursor {
+pub(crate) struct JournalCursor {
     output: BufReader<Program>,
     /// For each stream, the line number and time from which lines are taken from the daemon's
     /// memory instead.

@@ -41,7 +41,7 @@ impl Matcher {
 
     /// Returns a position in the first line of `block` that may match. Escape sequences must have
     /// been removed from the block.
-    pub fn candidate(&self, block: &[u8]) -> Option<usize> {
+    pub(crate) fn candidate(&self, block: &[u8]) -> Option<usize> {
         self.candidates.search_half(&Input::new(block).earliest(true)).map(|found| found.offset())
     }
 }

@@ -2,16 +2,16 @@
 //! merges the sources.
 
 mod detached;
-pub mod files;
+pub(crate) mod files;
 pub mod filter;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) mod fuzz;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub mod fuzz;
 pub mod journal;
 #[cfg_attr(not(feature = "full"), path = "without_matcher.rs")]
 mod matcher;
-pub mod program;
-pub mod rotated;
+pub(crate) mod program;
+pub(crate) mod rotated;
 pub mod search;
 #[cfg(feature = "full")]
-pub(crate) mod unit_journal;
+pub mod unit_journal;
 pub mod warnings;

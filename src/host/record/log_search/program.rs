@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 
 /// A running program. Reading fails at the end of its output if the program failed, and dropping it
 /// kills the program.
-pub struct Program {
+pub(crate) struct Program {
     name: &'static str,
     child: Child,
 }

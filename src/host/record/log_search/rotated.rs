@@ -8,10 +8,11 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use woodward_model::safe_path::{self, Accept, Entry};
+use woodward_model::util::sort::StableSort;
+
 use super::program::Program;
 use crate::record::files::spans::Span;
-use crate::safe_path::{self, Accept, Entry};
-use crate::util::sort::StableSort;
 
 /// The extensions that logrotate gives to compressed files, and the programs that decompress them.
 const COMPRESSED: [(&str, &str); 4] =
@@ -21,7 +22,7 @@ const COMPRESSED: [(&str, &str); 4] =
 const MTIME_LAG: u64 = 10;
 
 /// An open log file, current or rotated.
-pub struct LogFile {
+pub(crate) struct LogFile {
     /// Its name at the time it was opened.
     pub name: PathBuf,
     file: File,
@@ -33,7 +34,7 @@ pub struct LogFile {
 
 /// A range of bytes whose lines were written between two times.
 #[derive(Clone, Copy, Debug)]
-pub struct Region {
+pub(crate) struct Region {
     /// The index of its file.
     pub part: usize,
     bytes: (u64, u64),
@@ -48,7 +49,7 @@ pub struct Region {
 
 /// Opens a log file and its rotated files, oldest first. Files that cannot be opened are returned
 /// separately.
-pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
+pub(crate) fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // Rotation happens next to the target of a symbolic link.
     let current = match safe_path::resolve(current) {
         Ok(entry) => entry,
@@ -128,7 +129,7 @@ fn list_file_names(current: &Entry) -> Vec<(OsString, Option<u32>, Option<&'stat
 }
 
 /// Divides the files into regions, oldest first. `spans` is the daemon's index of the files.
-pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
+pub(crate) fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
     let born = |part: &LogFile| millis(part.metadata.created());
     let mut regions: Vec<Region> = Vec::new();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.metadata.len() > 0) {

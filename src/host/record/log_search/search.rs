@@ -9,6 +9,8 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use woodward_model::util::sort::StableSort;
+
 use super::detached;
 use super::files::FileCursor;
 use super::filter::Filter;
@@ -18,7 +20,6 @@ use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::output::stores::{Store, StoredFile};
-use crate::util::sort::StableSort;
 
 /// The read buffers of all files together take about this many bytes.
 const TOTAL_BUFFER_BYTES: usize = 8 << 20;
@@ -275,7 +276,7 @@ impl<'a> Search<'a> {
     }
 
     /// Adds further sources.
-    pub(crate) fn with_cursors(mut self, cursors: Vec<Box<dyn Cursor>>) -> Search<'a> {
+    pub fn with_cursors(mut self, cursors: Vec<Box<dyn Cursor>>) -> Search<'a> {
         self.cursors.extend(cursors);
         self
     }

@@ -29,7 +29,7 @@ struct Record {
 
 /// Some units of one service manager.
 #[derive(Clone)]
-pub(crate) struct UnitJournal {
+pub struct UnitJournal {
     /// The path of each unit's service.
     pub paths: HashMap<String, String>,
     /// The user whose manager runs the units, or `None` for the system's.
@@ -38,15 +38,12 @@ pub(crate) struct UnitJournal {
 
 impl UnitJournal {
     /// Returns a cursor over the lines before the millisecond `end`.
-    pub(crate) fn before(&self, end: u64) -> Box<dyn Cursor> {
+    pub fn before(&self, end: u64) -> Box<dyn Cursor> {
         Box::new(UnitCursor { journal: self.clone(), end, last: None, lines: None })
     }
 
     /// Returns the lines from the millisecond `begin` on, and waits for new ones.
-    pub(crate) fn follow(
-        &self,
-        begin: u64,
-    ) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
+    pub fn follow(&self, begin: u64) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
         let options = vec![
             "--follow".to_owned(),
             "--no-tail".to_owned(),

@@ -5,9 +5,10 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use woodward_model::util::report::print_stderr;
+
 use crate::os::clock;
 use crate::record::format;
-use crate::util::report::print_stderr;
 
 /// At most this many warnings of one kind are printed.
 const MAX_SHOWN: usize = 5;
@@ -17,7 +18,7 @@ const TIMESTAMP_HINT: &str = "set `stamp = \"time\"` in `output` to search the f
 
 /// Why older output is missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GapCause {
+pub(crate) enum GapCause {
     /// The output is stored only in the daemon's memory.
     Memory,
     /// The log file was rotated away, truncated or deleted.
@@ -40,7 +41,7 @@ pub struct Warnings {
 impl Warnings {
     /// Notes that output of `path` from before `until` is missing. `u64::MAX` means all of its
     /// output.
-    pub fn add_gap(&mut self, path: &str, until: u64, loss: GapCause) {
+    pub(crate) fn add_gap(&mut self, path: &str, until: u64, loss: GapCause) {
         match self.gaps.last_mut() {
             Some((last, known, _)) if last == path => *known = until.max(*known),
             _ => self.gaps.push((path.to_owned(), until, loss)),
@@ -48,7 +49,7 @@ impl Warnings {
     }
 
     /// Notes that a line was shown although it may be outside the range.
-    pub fn imprecise_file(&mut self, file: &Path, earliest: u64, latest: u64) {
+    pub(crate) fn imprecise_file(&mut self, file: &Path, earliest: u64, latest: u64) {
         match self.imprecise.iter_mut().rfind(|(known, ..)| known.as_os_str() == file.as_os_str()) {
             Some((_, from, to)) => {
                 *from = earliest.min(*from);
@@ -59,7 +60,7 @@ impl Warnings {
     }
 
     /// Notes that a file or the journal could not be read.
-    pub fn unreadable(&mut self, what: impl Display, error: &io::Error) {
+    pub(crate) fn unreadable(&mut self, what: impl Display, error: &io::Error) {
         let why = if error.raw_os_error().is_some() {
             error.kind().to_string()
         } else {
@@ -69,7 +70,7 @@ impl Warnings {
     }
 
     /// Notes any other warning.
-    pub fn add(&mut self, text: String) {
+    pub(crate) fn add(&mut self, text: String) {
         if !self.others.contains(&text) {
             self.others.push(text);
         }

@@ -2,7 +2,7 @@
 //! for a regex library.
 
 /// A pattern, which cannot be created in this build.
-pub enum Matcher {}
+pub(crate) enum Matcher {}
 
 impl Matcher {
     pub(super) fn new(_: &str) -> Result<Matcher, String> {
@@ -13,7 +13,7 @@ impl Matcher {
         match *self {}
     }
 
-    pub fn candidate(&self, _: &[u8]) -> Option<usize> {
+    pub(crate) fn candidate(&self, _: &[u8]) -> Option<usize> {
         match *self {}
     }
 }

@@ -16,9 +16,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use woodward_model::plan::Overflow;
+
 use super::logger::Logger;
 use crate::os::channels::pipe::SEGMENT;
-use crate::plan::Overflow;
 
 /// The window of a service with `log_overflow = "wait"`.
 const WINDOW: usize = 256 << 10;

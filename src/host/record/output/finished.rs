@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+
 use super::ring::ReadTime;
 use super::stream::StreamName;
 use crate::record::format::is_within;
 use crate::record::{Line, Record};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
 
 /// The number of finished children that are remembered.
 const MAX_CHILDREN: usize = 100;
@@ -39,7 +40,7 @@ impl FinishedChildren {
 
 impl Record {
     /// Like [`Record::forget`], but remembers the child's path and its last output for a while.
-    pub(crate) fn retire(&self, path: &str) {
+    pub fn retire(&self, path: &str) {
         let finished = Arc::new(Finished { path: path.to_owned(), lines: OnceLock::new() });
         let mut streams = self.0.streams.locked();
         if streams.finished.0.len() == MAX_CHILDREN {
@@ -62,7 +63,7 @@ impl Record {
     }
 
     /// Returns the paths of the remembered children, without duplicates.
-    pub(crate) fn finished_paths(&self) -> Vec<String> {
+    pub fn finished_paths(&self) -> Vec<String> {
         let streams = self.0.streams.locked();
         let mut paths: Vec<String> =
             streams.finished.0.iter().map(|child| child.path.clone()).collect();

@@ -6,31 +6,32 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use woodward_model::plan::Plan;
+use woodward_model::util::secrets::collection::hide_output;
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+
 use super::stream::{Source, Stream};
 use crate::os::clock;
-use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::LastLines;
-use crate::util::secrets::collection::hide_output;
-use crate::util::secrets::hide;
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
-pub(crate) const COUNT: usize = 5;
+pub const COUNT: usize = 5;
 /// Each stored line is cut to this many characters, because a crash loop must not flood the
 /// history.
 const MAX_CHARS: usize = 300;
 /// The number of lines in which the beginning of a stack trace is looked for.
-pub(crate) const WINDOW: usize = 50;
+pub const WINDOW: usize = 50;
 
 /// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js
 /// and Java print the error above its stack trace, so the excerpt then begins there, and only its
 /// last line is the final one.
 ///
 /// The secrets in the lines are masked.
-pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
+pub fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
     let lines: Vec<&Line> =
         lines[lines.len().saturating_sub(WINDOW)..].iter().map(L::borrow).collect();
     let tail = lines.len().saturating_sub(count);
@@ -48,7 +49,7 @@ pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
 }
 
 /// Like [`excerpt`], but also masks the secrets of `plan` that are too short for the collection.
-pub(crate) fn masked_excerpt(lines: &[Arc<Line>], count: usize, plan: Option<&Plan>) -> Vec<Line> {
+pub fn masked_excerpt(lines: &[Arc<Line>], count: usize, plan: Option<&Plan>) -> Vec<Line> {
     let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
     let mut lines = excerpt(lines, count);
     for line in &mut lines {
@@ -83,7 +84,8 @@ fn error_above_trace(lines: &[&Line]) -> Option<usize> {
 impl FactLine {
     /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets
     /// from a line.
-    pub(crate) fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
+    #[doc(hidden)]
+    pub fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.is_discarded);
         let mut lines: Vec<Line> =
@@ -100,7 +102,8 @@ impl FactLine {
     }
 
     /// Returns the lines that were stored with this event.
-    pub(crate) fn last_lines(&self) -> Vec<Line> {
+    #[doc(hidden)]
+    pub fn last_lines(&self) -> Vec<Line> {
         self.part::<LastLines>().0
     }
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use woodward_model::plan::Overflow;
+use woodward_model::util::sync::Locked;
 
 use super::stream::Source;
 use crate::os::clock;
-use crate::plan::Overflow;
 use crate::record::destinations::sinks::Sinks;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Marks;
 use crate::record::losses::FOLLOWER_GRACE;
 use crate::record::{Record, format};
-use crate::util::sync::Locked;
 
 /// The time between two checks of whether a destination still accepts output.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(5);
@@ -64,7 +64,7 @@ impl Record {
     /// Like [`Record::close`], but for a daemon without a successor. Unless a service has
     /// `log_overflow = "drop"`, its output is delivered first, until its destinations have accepted
     /// nothing for `flush_within`.
-    pub(crate) async fn close_for_good(&self) {
+    pub async fn close_for_good(&self) {
         let began = Instant::now();
         let mut sources = self.all_sources();
         for source in &sources {
@@ -98,7 +98,7 @@ impl Record {
 
     /// Records the output that is lost because woodward exits before its destination has accepted
     /// it, and keeps the next run from writing it. Call this after [`Record::close_for_good`].
-    pub(crate) async fn report_unwritten_output(&self) {
+    pub async fn report_unwritten_output(&self) {
         let sources = self.all_sources();
         let counted = self.between_chunks(move || {
             let (mut unwritten, mut unnoted, mut dropped) = (0, 0, 0);

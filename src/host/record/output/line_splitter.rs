@@ -28,6 +28,8 @@ use std::time::Duration;
 
 use tokio::sync::broadcast;
 use woodward_engine::Time;
+use woodward_model::plan::{Overflow, RateLimit};
+use woodward_model::util::sync::Locked;
 
 use super::line_seconds::LineSeconds;
 use super::rate::TokenBucket;
@@ -35,14 +37,12 @@ use super::stream::{
     Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines,
 };
 use crate::os::clock;
-use crate::plan::{Overflow, RateLimit};
 use crate::record::Line;
 use crate::record::destinations::sink_thread::Queue;
 use crate::record::destinations::sinks::Sinks;
 use crate::record::destinations::supervisord::strip_ansi;
 use crate::record::events::kinds::EventKind;
 use crate::record::files::log_file;
-use crate::util::sync::Locked;
 
 /// How long lines wait for a full sink before they are dropped. The child itself blocks only if its
 /// segment fills up too.

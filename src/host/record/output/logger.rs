@@ -15,11 +15,11 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::sync::oneshot;
+use woodward_model::util::sync::Locked;
 
 use super::line_splitter::{LineSplitter, PollResult};
 use super::pacing::{Pacing, TARGET_FILL};
 use crate::os::clock;
-use crate::util::sync::Locked;
 
 /// The epoll token of the eventfd that wakes the thread.
 const WAKER_TOKEN: u64 = 0;

@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use woodward_model::util::sync::Locked;
+
 use super::stream::{Batch, Source};
-use crate::util::sync::Locked;
 
 /// The losses of one pipe.
 #[derive(Debug)]

@@ -12,5 +12,5 @@ pub(super) mod pacing;
 pub(super) mod rate;
 pub(super) mod raw_lines;
 pub(super) mod ring;
-pub(crate) mod stores;
+pub mod stores;
 pub(super) mod stream;

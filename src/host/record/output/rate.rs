@@ -1,8 +1,7 @@
 //! The token bucket that enforces `log_rate_limit`.
 
 use woodward_engine::Time;
-
-use crate::plan::RateLimit;
+use woodward_model::plan::RateLimit;
 
 /// A token bucket with one token per line. It starts full, so that an initial burst of `lines`
 /// passes at once.

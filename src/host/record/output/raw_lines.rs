@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::util::input::limits::RAW_LINE;
+use woodward_model::util::input::limits::RAW_LINE;
 
 /// More text than this is a large record, and not a prompt or a progress indicator, so it stays
 /// whole.

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::{Output, WorkerPlan};
+use woodward_model::util::sync::Locked;
 
 use super::stream::{Sink, StreamName};
 use crate::os::clock;
-use crate::plan::{Output, WorkerPlan};
 use crate::record::files::spans::Span;
 use crate::record::{Record, TIMEOUT};
-use crate::util::sync::Locked;
 
 /// Where one output stream of a service is stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Record {
     /// Returns the stores of the services at or below `paths`, once the lines read so far have been
     /// written. `planned` contains the services of the tree, because a service that has not run
     /// yet may have output from an earlier run.
-    pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
+    pub async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
         let detached_log = crate::record::destinations::detached_log::detached_log();

@@ -19,6 +19,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
+use woodward_model::plan::supervisord::Program;
+use woodward_model::plan::{Probe, Stamp};
+use woodward_model::util::sync::Locked;
 
 use super::backpressure::Backpressure;
 use super::line_seconds::LineSeconds;
@@ -26,14 +29,11 @@ use super::logger::Logger;
 use super::loss_count::LossCount;
 use super::ring::{ReadTime, Ring};
 use crate::os::channels::pipe::{LogPipe, PIECE};
-use crate::plan::supervisord::Program;
-use crate::plan::{Probe, Stamp};
 use crate::record::Line;
 use crate::record::destinations::console::StdStream;
 use crate::record::destinations::sink_thread::SinkThread;
 use crate::record::files::file_writer;
 use crate::record::files::log_file::LogFileHandle;
-use crate::util::sync::Locked;
 
 /// The output of one child. It is cheap to clone, and all clones refer to the same stream.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ impl Stream {
 
     /// Makes the output so far the last lines of a generation that is still running, for an event
     /// that quotes them.
-    pub(crate) fn catch_up(&self) {
+    pub fn catch_up(&self) {
         for source in self.sources() {
             if source.reader.locked().catch_up() {
                 self.logger.poll(source.token);
@@ -129,7 +129,7 @@ impl Stream {
     }
 
     /// Returns the log file and its `stamp` key, if the tree file names one.
-    pub(crate) fn file(&self) -> Option<(&Path, Stamp)> {
+    pub fn file(&self) -> Option<(&Path, Stamp)> {
         match self.source.as_ref()?.sinks.first()? {
             Sink::File(handle, _) if handle.is_detached() => None,
             Sink::File(handle, _) => Some((&handle.log.path, handle.stamp)),

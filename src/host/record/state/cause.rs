@@ -12,7 +12,7 @@ use crate::record::format;
 /// never renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub(crate) enum Cause {
+pub enum Cause {
     /// It exited without being asked to. The code may be one that counts as a success.
     Exited {
         code: i32,
@@ -144,7 +144,7 @@ pub(crate) enum Cause {
 
 impl Cause {
     /// Returns the cause for an exit that was not requested.
-    pub(crate) fn of_exit(exit: Exit) -> Cause {
+    pub fn of_exit(exit: Exit) -> Cause {
         match exit {
             Exit::Code(code) => Cause::Exited { code },
             Exit::Signal(signal) => Cause::Killed { signal },
@@ -153,7 +153,7 @@ impl Cause {
     }
 
     /// Returns the cause for an exit before the child was ready.
-    pub(crate) fn of_early_exit(exit: Exit, error: Option<&str>) -> Cause {
+    pub fn of_early_exit(exit: Exit, error: Option<&str>) -> Cause {
         Cause::ExitedBeforeReady {
             code: if let Exit::Code(code) = exit { Some(code) } else { None },
             signal: if let Exit::Signal(signal) = exit { Some(signal) } else { None },
@@ -163,7 +163,7 @@ impl Cause {
 
     /// Returns whether the child itself went down without a request, as opposed to following
     /// another child.
-    pub(crate) fn is_failure(&self) -> bool {
+    pub fn is_failure(&self) -> bool {
         matches!(
             self,
             Cause::Exited { .. }
@@ -186,7 +186,7 @@ impl Cause {
     }
 
     /// Returns the service that made a supervisor give up, and its failure.
-    pub(crate) fn culprit(&self) -> Option<(&str, &Cause)> {
+    pub fn culprit(&self) -> Option<(&str, &Cause)> {
         match self {
             Cause::GaveUp { path, last, .. } => Some((path.as_deref()?, last)),
             Cause::RestartedAfter { last } => last.culprit(),
@@ -196,7 +196,7 @@ impl Cause {
 
     /// Returns the failure behind an exceeded limit or a supervisor that gave up, and otherwise
     /// `self`.
-    pub(crate) fn innermost(&self) -> &Cause {
+    pub fn innermost(&self) -> &Cause {
         match self {
             Cause::LimitExceeded { last, .. }
             | Cause::GaveUp { last, .. }
@@ -208,10 +208,10 @@ impl Cause {
 
 /// The child that explains why another child is not healthy. It may be that child itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RootCause {
+pub struct RootCause {
     pub path: String,
     /// It is `None` for a child that is simply starting for the first time, or shutting down.
     pub cause: Option<Cause>,
     /// Whether it is a decision, or a start or stop in which nothing has failed.
-    pub planned: bool,
+    pub(crate) planned: bool,
 }

@@ -2,14 +2,15 @@
 //! the state log and the progress of jobs. The wording here is that of those releases, and never
 //! changes.
 
+use woodward_model::plan::ChildPath;
+use woodward_model::util::values::quantities;
+
 use super::{Cause, LastRun};
-use crate::plan::ChildPath;
 use crate::record::Who;
 use crate::record::format::{is_within, leaf, parent};
-use crate::util::values::quantities;
 
 /// Reads the result of a job's last run.
-pub(crate) fn last_run(text: &str) -> Option<LastRun> {
+pub fn last_run(text: &str) -> Option<LastRun> {
     Some(match text.strip_prefix("last run ")? {
         "succeeded" => LastRun::Succeeded,
         rest => rest
@@ -19,7 +20,7 @@ pub(crate) fn last_run(text: &str) -> Option<LastRun> {
 }
 
 /// Reads the reason of the child at `path`.
-pub(crate) fn cause(path: &str, text: &str) -> Cause {
+pub fn cause(path: &str, text: &str) -> Cause {
     if let Some(why) = text.strip_prefix("gave up: ") {
         return gave_up(path, why);
     }

@@ -3,7 +3,7 @@
 use super::{Cause, cause_text};
 
 /// Checks that the cause survives a round trip.
-pub(crate) fn cause(text: &str) {
+pub fn cause(text: &str) {
     let cause = cause_text::cause("t/g", text);
     let json = serde_json::to_vec(&cause).expect("a cause has a JSON form");
     assert_eq!(serde_json::from_slice::<Cause>(&json).ok(), Some(cause));
@@ -12,7 +12,7 @@ pub(crate) fn cause(text: &str) {
 }
 
 /// Checks that an operator's comment is never mistaken for a part of the reason.
-pub(crate) fn comment(text: &str) {
+pub fn comment(text: &str) {
     let reason = format!("stopped by root: \"{text}\"");
     let cause = cause_text::cause("t/g", &reason);
 

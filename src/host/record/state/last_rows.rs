@@ -6,7 +6,7 @@ use super::{Cause, ChildState, Wanted};
 
 /// The children of all trees of a daemon at one moment, in the order of `status`.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct LastRows {
+pub struct LastRows {
     /// The moment, in milliseconds since the Unix epoch.
     pub at: u64,
     pub children: Vec<LastRow>,
@@ -14,7 +14,7 @@ pub(crate) struct LastRows {
 
 /// As much of a child's record as its events would give.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct LastRow {
+pub struct LastRow {
     pub row: ChildState,
     pub cause: Option<Cause>,
     pub wanted: Wanted,
@@ -23,7 +23,7 @@ pub(crate) struct LastRow {
 impl LastRows {
     /// Returns whether the rows describe a history whose first event is at `begin`. Rows that
     /// precede all events are outdated, because an older release has rotated the history since.
-    pub(crate) fn is_current(&self, begin: u64) -> bool {
+    pub fn is_current(&self, begin: u64) -> bool {
         begin <= self.at
     }
 }

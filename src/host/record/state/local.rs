@@ -10,7 +10,7 @@ use super::{Cause, ChildState, Proof};
 /// What only the child's own daemon knows. For generated units, systemd supplies some of it. All
 /// times are on the monotonic clock.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Local {
+pub struct Local {
     /// When the child entered its state.
     pub entered: Time,
     /// The first of its failures in a row. It no longer applies once the child
@@ -44,7 +44,7 @@ pub(crate) struct Local {
 
 /// A stop by woodward because another service has failed without an excuse.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct StoppedFor {
+pub struct StoppedFor {
     /// The path of that service.
     pub failed: String,
     /// The time of the stop, on the monotonic clock.
@@ -53,22 +53,22 @@ pub(crate) struct StoppedFor {
 
 impl Local {
     /// Returns what is known about a child that has simply been in its state since `entered`.
-    pub(crate) fn since(entered: Time) -> Local {
+    pub fn since(entered: Time) -> Local {
         Local { entered, ..Local::default() }
     }
 }
 
 impl ChildState {
     /// Returns whether the [`Local`] part exists and passes `test`.
-    pub(crate) fn is_known(&self, test: impl FnOnce(&Local) -> bool) -> bool {
+    pub fn is_known(&self, test: impl FnOnce(&Local) -> bool) -> bool {
         self.local.as_ref().is_some_and(test)
     }
 
-    pub(crate) fn entered(&self) -> Option<Time> {
+    pub fn entered(&self) -> Option<Time> {
         Some(self.local.as_ref()?.entered)
     }
 
-    pub(crate) fn failing_since(&self) -> Option<Time> {
+    pub fn failing_since(&self) -> Option<Time> {
         self.local.as_ref()?.failing_since
     }
 
@@ -92,13 +92,13 @@ impl ChildState {
         self.local.as_ref()?.overdue_from
     }
 
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         self.is_known(|local| local.is_temporary)
     }
 
     /// Returns the part that a test wants to change.
-    #[cfg(test)]
-    pub(crate) fn local_mut(&mut self) -> &mut Local {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn local_mut(&mut self) -> &mut Local {
         self.local.as_mut().expect("the record is that of the child's own daemon")
     }
 }

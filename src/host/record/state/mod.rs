@@ -10,38 +10,38 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 mod cause;
-pub(crate) mod cause_text;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) mod fuzz;
-pub(crate) mod last_rows;
+pub mod cause_text;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub mod fuzz;
+pub mod last_rows;
 mod local;
 mod proof;
 pub(super) mod row;
-#[cfg(test)]
-pub(crate) mod samples;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 mod text;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::{Exit, Time};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::view::{HealthRecord, Kind, Limit, State};
 use super::waits::Protection;
 use crate::os::clock;
-use crate::util::values::timestamps::Timestamp;
-pub(crate) use cause::{Cause, RootCause};
-pub(crate) use local::{Local, StoppedFor};
-pub(crate) use proof::Proof;
+pub use cause::{Cause, RootCause};
+pub use local::{Local, StoppedFor};
+pub use proof::Proof;
 
 /// A child that fails sooner than this after it came up has not recovered from its previous
 /// failure.
-pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
+pub const STEADY_AFTER: Duration = Duration::from_secs(10);
 
 /// One supervisor or service. The fields up to `manual` are those of its
 /// [`Row`](super::view::Row), which documents them.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ChildState {
+pub struct ChildState {
     pub path: String,
     pub kind: Kind,
     pub state: State,
@@ -84,7 +84,7 @@ pub(crate) struct ChildState {
 
 /// A hold that an operator has set. Its JSON is that of [`Held`](super::view::Held).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Hold {
+pub struct Hold {
     pub by: String,
     pub text: Option<String>,
     pub until: Option<Timestamp>,
@@ -94,7 +94,7 @@ pub(crate) struct Hold {
 /// [`RootCause`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Wanted {
+pub enum Wanted {
     /// A one-shot, or a service that has exited normally and whose restart type leaves it down.
     Completed,
     /// A job between runs, or a lazy service without a process.
@@ -107,7 +107,7 @@ pub(crate) enum Wanted {
 
 impl Wanted {
     /// Returns what is wanted of a child about which nothing else is known.
-    pub(crate) fn usual(kind: Kind, state: State) -> Wanted {
+    pub fn usual(kind: Kind, state: State) -> Wanted {
         if kind == Kind::Oneshot || state == State::Done {
             Wanted::Completed
         } else {
@@ -116,7 +116,7 @@ impl Wanted {
     }
 
     /// Like [`Wanted::usual`], for a child that may wait for a `manual` start.
-    pub(crate) fn without_cause(kind: Kind, state: State, manual: bool) -> Wanted {
+    pub fn without_cause(kind: Kind, state: State, manual: bool) -> Wanted {
         if manual { Wanted::Down } else { Wanted::usual(kind, state) }
     }
 }
@@ -124,7 +124,7 @@ impl Wanted {
 /// The progress of a scheduled job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct JobState {
+pub struct JobState {
     /// The description of its schedule.
     pub schedule: String,
     pub last_run: Option<LastRun>,
@@ -152,7 +152,7 @@ pub(crate) struct JobState {
 /// How the last run of a job ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "result", rename_all = "snake_case")]
-pub(crate) enum LastRun {
+pub enum LastRun {
     Succeeded,
     Failed {
         cause: Cause,
@@ -164,7 +164,7 @@ pub(crate) enum LastRun {
 
 /// An operation that waits for a busy service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Delayed {
+pub struct Delayed {
     /// The description of the operation.
     pub operation: String,
     /// The local time of day at which it stops waiting.
@@ -173,32 +173,32 @@ pub(crate) struct Delayed {
 
 /// One instant on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Moment {
+pub struct Moment {
     pub monotonic: Time,
     /// Milliseconds since 1970.
     pub wall: u64,
 }
 
 impl Moment {
-    pub(crate) fn now() -> Moment {
+    pub fn now() -> Moment {
         Moment { monotonic: clock::now(), wall: clock::wall() }
     }
 
     /// Returns a moment for records that have no monotonic times, because they come from another
     /// process.
-    pub(crate) fn at_wall(wall: u64) -> Moment {
+    pub fn at_wall(wall: u64) -> Moment {
         Moment { monotonic: Time(0), wall }
     }
 
     /// Converts a monotonic time to milliseconds since 1970.
-    pub(crate) fn to_wall(self, at: Time) -> u64 {
+    pub fn to_wall(self, at: Time) -> u64 {
         self.wall.saturating_add(at.0).saturating_sub(self.monotonic.0)
     }
 }
 
 impl ChildState {
     /// Creates the record of a child about which nothing else is known.
-    pub(crate) fn new(path: impl Into<String>, kind: Kind, state: State) -> ChildState {
+    pub fn new(path: impl Into<String>, kind: Kind, state: State) -> ChildState {
         ChildState {
             path: path.into(),
             kind,
@@ -232,12 +232,12 @@ impl ChildState {
     }
 
     /// Returns the record of a stopped service about which nothing is known.
-    pub(crate) fn blank(path: &str) -> ChildState {
+    pub fn blank(path: &str) -> ChildState {
         ChildState::new(path, Kind::Service, State::Stopped)
     }
 
     /// Moves the times on the wall clock forward by `by` milliseconds.
-    pub(crate) fn set_forward(&mut self, by: i64) {
+    pub fn set_forward(&mut self, by: i64) {
         let hold_ends = self.held.as_mut().and_then(|hold| hold.until.as_mut());
 
         for time in [self.since.as_mut(), self.next.as_mut(), hold_ends].into_iter().flatten() {
@@ -247,22 +247,22 @@ impl ChildState {
 
     /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual
     /// start.
-    pub(crate) fn is_as_planned(&self) -> bool {
+    pub fn is_as_planned(&self) -> bool {
         matches!(self.state, State::Up | State::Done) || self.manual
     }
 
-    pub(crate) fn cause(&self) -> Option<&Cause> {
+    pub fn cause(&self) -> Option<&Cause> {
         self.cause.as_deref()
     }
 
     /// Replaces the cause, and the reason that is rendered from it.
-    pub(crate) fn set_cause(&mut self, cause: Option<Cause>) {
+    pub fn set_cause(&mut self, cause: Option<Cause>) {
         self.reason = cause.as_ref().map(Cause::to_string);
         self.cause = cause.map(Box::new);
     }
 
     /// Makes this the record of a job, whose cause is the failure of its last run.
-    pub(crate) fn set_job(&mut self, job: JobState) {
+    pub fn set_job(&mut self, job: JobState) {
         self.job = Some(Box::new(job));
         self.wanted = if self.state == State::Done { Wanted::Idle } else { Wanted::Completed };
         self.cause = self.job_failure().cloned().map(Box::new);
@@ -270,7 +270,7 @@ impl ChildState {
 
     /// Returns how long the child has been in its state, by the monotonic clock where that is
     /// known.
-    pub(crate) fn age(&self, now: Moment) -> Duration {
+    pub fn age(&self, now: Moment) -> Duration {
         Duration::from_millis(match self.entered() {
             Some(entered) => now.monotonic.0.saturating_sub(entered.0),
             None => self.since.map_or(0, |since| now.wall.saturating_sub(since.0)),
@@ -279,25 +279,25 @@ impl ChildState {
 
     /// Returns whether the child itself is down, or going down, because an operator has stopped it.
     /// An inactive unit counts too, because it likewise stays down until an operator starts it.
-    pub(crate) fn is_stopped_by_operator(&self) -> bool {
+    pub fn is_stopped_by_operator(&self) -> bool {
         self.wanted == Wanted::Down
             && matches!(self.cause(), Some(Cause::Stopped { .. } | Cause::Inactive))
     }
 
     /// Returns whether the child has exited normally, and its restart type leaves it down.
-    pub(crate) fn has_exited_normally(&self) -> bool {
+    pub fn has_exited_normally(&self) -> bool {
         self.state == State::Stopped
             && self.wanted == Wanted::Completed
             && self.kind != Kind::Oneshot
     }
 
     /// Returns whether the child is a supervisor that gave up and has not been started since.
-    pub(crate) fn has_given_up(&self) -> bool {
+    pub fn has_given_up(&self) -> bool {
         matches!(self.cause(), Some(Cause::GaveUp { .. }))
     }
 
     /// Returns its cause, if that is a failure which no dependency excuses.
-    pub(crate) fn unexcused_failure(&self) -> Option<&Cause> {
+    pub fn unexcused_failure(&self) -> Option<&Cause> {
         self.cause().filter(|cause| cause.is_failure() && !self.is_known(|local| local.is_excused))
     }
 
@@ -317,7 +317,7 @@ impl ChildState {
     /// Returns the subcommand that brings the child back when it is down. The `start` of a
     /// supervisor that gave up would also start the services that an operator has stopped below
     /// it.
-    pub(crate) fn repair_command(&self) -> &'static str {
+    pub fn repair_command(&self) -> &'static str {
         match self.state {
             State::Parked if self.kind == Kind::Supervisor => "restart",
             State::Stopped if self.has_given_up() && self.path.contains('/') => "restart --only",
@@ -326,12 +326,12 @@ impl ChildState {
     }
 
     /// Returns the schedule of a job that is idle or running.
-    pub(crate) fn schedule(&self) -> Option<&str> {
+    pub fn schedule(&self) -> Option<&str> {
         Some(&self.job.as_ref()?.schedule)
     }
 
     /// Returns why the last run of a job failed, if it did.
-    pub(crate) fn job_failure(&self) -> Option<&Cause> {
+    pub fn job_failure(&self) -> Option<&Cause> {
         match self.job.as_ref()?.last_run.as_ref()? {
             LastRun::Failed { cause } => Some(cause),
             LastRun::Succeeded | LastRun::Stopped => None,
@@ -339,7 +339,7 @@ impl ChildState {
     }
 
     /// Returns a clause such as `missed the run due 04:00: t/db was not ready`.
-    pub(crate) fn job_miss(&self) -> Option<&str> {
+    pub fn job_miss(&self) -> Option<&str> {
         self.job.as_ref()?.missed.as_deref()
     }
 

@@ -9,7 +9,7 @@ use crate::record::view::State;
 
 /// What a run has to show before its service counts as working.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Proof {
+pub struct Proof {
     pub needs_check: bool,
     pub uptime: Duration,
     /// Whether the uptime counts only up to the last sign of work, because earlier runs have hung.
@@ -21,7 +21,7 @@ pub(crate) struct Proof {
 
 impl ChildState {
     /// Returns whether the child is up, and its current run has shown that it works.
-    pub(crate) fn works(&self, now: Moment) -> bool {
+    pub fn works(&self, now: Moment) -> bool {
         let proof = self.proof().unwrap_or(Proof { uptime: STEADY_AFTER, ..Proof::default() });
         // A check that a dependency excuses has failed nevertheless.
         let is_excused =
@@ -34,7 +34,7 @@ impl ChildState {
     }
 
     /// Returns whether the current run has reached an uptime. `needs_work` is as in [`Proof`].
-    pub(crate) fn has_lasted(&self, uptime: Duration, needs_work: bool, now: Moment) -> bool {
+    pub fn has_lasted(&self, uptime: Duration, needs_work: bool, now: Moment) -> bool {
         let is_checked = self.proof().is_some_and(|proof| proof.needs_check);
 
         match &self.health {

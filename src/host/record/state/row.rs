@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use woodward_engine::{Exit, Reason};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::{ChildState, Hold, Wanted};
 use crate::record::events::codec::Json;
 use crate::record::format;
 use crate::record::view::{Held, Row};
-use crate::util::values::timestamps::Timestamp;
 
 impl ChildState {
     /// Returns the row, in which the times and the exit status are text.
-    pub(crate) fn to_row(&self) -> Row {
+    pub fn to_row(&self) -> Row {
         let held = self.held.as_ref().map(|hold| Held {
             by: hold.by.clone(),
             text: hold.text.clone(),
@@ -44,7 +44,7 @@ impl ChildState {
 
     /// Reads a row that another process has written. A row has no cause, and none of its sentences
     /// is interpreted.
-    pub(crate) fn from_row(row: Row) -> ChildState {
+    pub fn from_row(row: Row) -> ChildState {
         let held = row.held.map(|held| Hold {
             until: held.until.as_deref().and_then(Timestamp::parse),
             by: held.by,

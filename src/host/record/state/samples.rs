@@ -5,7 +5,7 @@ use super::{Cause, ChildState, Delayed, JobState, Wanted};
 use crate::record::view::{Kind, Row, State};
 
 /// Returns the record whose text is that of `row`.
-pub(crate) fn typed(row: Row) -> ChildState {
+pub fn typed(row: Row) -> ChildState {
     let mut child = ChildState::from_row(row);
 
     if let Some(reason) = child.reason.clone() {

@@ -82,13 +82,13 @@ fn name(operator: Option<&Who>) -> &dyn Display {
 impl Cause {
     /// Returns the reason that a row shows. `is_declared_normal` marks an exit status that only the
     /// tree file makes a success.
-    pub(crate) fn describe(&self, is_declared_normal: bool) -> String {
+    pub fn describe(&self, is_declared_normal: bool) -> String {
         if is_declared_normal { format!("{self} (a normal exit)") } else { self.to_string() }
     }
 
     /// Describes why a supervisor gave up, such as `site/web: exit 1`. Returns `None` for other
     /// causes.
-    pub(crate) fn give_up_text(&self) -> Option<String> {
+    pub fn give_up_text(&self) -> Option<String> {
         let Cause::GaveUp { path, essential, last } = self else { return None };
 
         Some(match path {
@@ -148,7 +148,7 @@ impl ChildState {
     }
 
     /// Like [`ChildState::busy`], but only if an operation waits for the service.
-    pub(crate) fn delay(&self) -> Option<String> {
+    pub fn delay(&self) -> Option<String> {
         let delayed = self.delayed.as_ref()?;
         let state = if self.is_busy { "busy" } else { "being probed" };
 
@@ -157,7 +157,7 @@ impl ChildState {
 
     /// Adds the job, the busy state and a pending restart to the row's text, once the record is
     /// complete. Clients of earlier releases recognize this wording.
-    pub(crate) fn complete_text(&mut self) {
+    pub fn complete_text(&mut self) {
         if let Some(job) = &self.job {
             self.reason = job.reason(self.state);
             self.waits_for = Some(format!("schedule: {}", job.schedule));
@@ -174,7 +174,7 @@ impl ChildState {
     }
 
     /// Appends a clause to the row's reason.
-    pub(crate) fn add_to_reason(&mut self, clause: &str) {
+    pub fn add_to_reason(&mut self, clause: &str) {
         match &mut self.reason {
             Some(reason) => reason.extend(["; ", clause]),
             None => self.reason = Some(clause.to_owned()),

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use woodward_model::plan::{LogFile, Stamp};
+
 use super::*;
-use crate::plan::{LogFile, Stamp};
 
 const LONG: usize = 40_000;
 

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use woodward_model::plan::RateLimit;
 
 use super::*;
-use crate::plan::RateLimit;
 
 /// Returns a minimal worker plan with this output.
 pub(super) fn worker(output: Output) -> WorkerPlan {

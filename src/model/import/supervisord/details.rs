@@ -44,7 +44,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
 /// The keys that are set for one process. Variables of the environment are left as placeholders,
 /// because the text of a tree is stored, and they may be secret.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Details(BTreeMap<String, String>);
+pub struct Details(BTreeMap<String, String>);
 
 impl Details {
     pub(super) fn set_log_file(&mut self, stream: &str, file: String) {
@@ -52,19 +52,19 @@ impl Details {
     }
 
     /// Returns the value of a key with the variables of `asked`.
-    pub(crate) fn get(&self, key: &str, asked: &Asked) -> Option<String> {
+    pub fn get(&self, key: &str, asked: &Asked) -> Option<String> {
         substitute(asked, self.0.get(key)?)
     }
 
     /// Returns the log files that were set to `AUTO`.
-    pub(crate) fn automatic_logs(&self) -> impl Iterator<Item = &String> {
+    pub fn automatic_logs(&self) -> impl Iterator<Item = &String> {
         let files =
             ["stdout_logfile", "stderr_logfile"].into_iter().filter_map(|key| self.0.get(key));
         files.filter(|file| file.contains("---supervisor-"))
     }
 
     /// Returns the fields of `getAllConfigInfo` that follow from the keys.
-    pub(crate) fn to_fields(&self, asked: &Asked) -> Map<String, Value> {
+    pub fn to_fields(&self, asked: &Asked) -> Map<String, Value> {
         let mut fields = Map::new();
         for (key, default) in keys() {
             let mut given = self.get(&key, asked);

@@ -21,14 +21,14 @@ use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 
 /// The variable that holds the tree's ID if woodward was started as `supervisord`.
-pub(crate) const TREE_VARIABLE: &str = "supervisord";
+pub const TREE_VARIABLE: &str = "supervisord";
 /// The variable that holds the directory for the log files that are set to `AUTO`.
-pub(crate) const LOGS_VARIABLE: &str = "childlogdir";
+pub const LOGS_VARIABLE: &str = "childlogdir";
 /// The variable that holds the end of the names of these files. It is new at each start, except
 /// for a takeover.
-pub(crate) const LOG_SUFFIX_VARIABLE: &str = "childlog_suffix";
+pub const LOG_SUFFIX_VARIABLE: &str = "childlog_suffix";
 /// The options of `supervisord` that reach the conversion as variables with the same names.
-pub(crate) const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
+pub const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
 
 /// How a file is run without an import.
 pub(super) struct Direct {
@@ -43,7 +43,7 @@ pub(super) struct Direct {
 
 /// A process of a program.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Process {
+pub struct Process {
     pub name: String,
     /// The path of its service.
     pub path: String,
@@ -64,17 +64,17 @@ pub(super) struct ConvertedProcess<'a> {
 
 /// A `[group:x]`, or a program that is in no group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Group {
+pub struct Group {
     pub name: String,
     pub priority: i64,
     /// A digest of the group's configuration.
-    pub digest: String,
+    pub(crate) digest: String,
     pub processes: Vec<Process>,
 }
 
 /// The root of a converted tree without its children, and the groups with their subtrees.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Programs {
+pub struct Programs {
     root: Node,
     groups: Vec<(Group, Node)>,
     /// The processes by path, which the reader of the tree needs. The text of an earlier release
@@ -92,7 +92,7 @@ pub(crate) struct Programs {
 impl Programs {
     /// Returns the programs of a tree's text, or `None` if the tree is not a converted
     /// `supervisord.conf`.
-    pub(crate) fn from_text(text: &[u8]) -> Option<Programs> {
+    pub fn from_text(text: &[u8]) -> Option<Programs> {
         serde_json::from_str(
             std::str::from_utf8(text).ok()?.lines().next_back()?.strip_prefix(MARKER)?,
         )
@@ -100,12 +100,12 @@ impl Programs {
     }
 
     /// Returns the groups, and the keys of their processes by path.
-    pub(crate) fn into_groups(self) -> (Vec<Group>, BTreeMap<String, Details>) {
+    pub fn into_groups(self) -> (Vec<Group>, BTreeMap<String, Details>) {
         (self.groups.into_iter().map(|(group, _)| group).collect(), self.details)
     }
 
     /// Removes the group with this name, or all groups.
-    pub(crate) fn remove(&mut self, name: Option<&str>) {
+    pub fn remove(&mut self, name: Option<&str>) {
         let is_removed =
             |(group, _): &mut (Group, Node)| name.is_none_or(|name| group.name == name);
         for (group, node) in self.groups.extract_if(.., is_removed) {
@@ -117,7 +117,7 @@ impl Programs {
     }
 
     /// Takes the group with this name from `other`. Returns false if `other` has no such group.
-    pub(crate) fn add(&mut self, name: &str, other: Programs) -> bool {
+    pub fn add(&mut self, name: &str, other: Programs) -> bool {
         let Some((group, node)) = other.groups.into_iter().find(|(group, _)| group.name == name)
         else {
             return false;
@@ -140,7 +140,7 @@ impl Programs {
 
     /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one
     /// changes no path.
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for (group, node) in &self.groups {
             stages.entry(group.priority).or_default().push(node.clone());
@@ -162,7 +162,7 @@ impl Programs {
 
 /// Removes the random part from the names of the `AUTO` log files, so that two starts can be
 /// compared.
-pub(crate) fn without_log_suffix(text: &str, suffix: &str) -> String {
+pub fn without_log_suffix(text: &str, suffix: &str) -> String {
     text.replace(&format!("{suffix}.log"), ".log")
 }
 

@@ -10,14 +10,14 @@
 //! others, so that none is dropped silently.
 
 mod daemon;
-pub(crate) mod details;
-pub(crate) mod direct;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub mod details;
+pub mod direct;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
 pub(super) mod fuzz;
 mod listener;
 mod origins;
 mod output;
-pub(crate) mod own;
+pub mod own;
 mod program;
 mod report;
 mod source;

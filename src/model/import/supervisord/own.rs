@@ -21,13 +21,13 @@ struct Inherited {
 static INHERITED: OnceLock<Inherited> = OnceLock::new();
 
 /// Notes what the daemon was started with. Call this before it raises its limit on open files.
-pub(crate) fn note_inherited(umask: u32) {
+pub fn note_inherited(umask: u32) {
     INHERITED
         .get_or_init(|| Inherited { umask, open_files: getrlimit(Resource::RLIMIT_NOFILE).ok() });
 }
 
 /// Returns the umask that programs inherit.
-pub(crate) fn umask() -> Option<u32> {
+pub fn umask() -> Option<u32> {
     match INHERITED.get() {
         Some(inherited) => Some(inherited.umask),
         // umask(2) would have to change it, which affects the other threads.
@@ -43,7 +43,7 @@ pub(super) fn open_files() -> Option<(u64, u64)> {
 
 /// Expands a leading `~` or `~user`. As in Python, the path stays unchanged if that home is
 /// unknown.
-pub(crate) fn expand_home(path: &str) -> PathBuf {
+pub fn expand_home(path: &str) -> PathBuf {
     let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
     let home = match first.strip_prefix('~') {
         Some("") => std::env::home_dir().map(|home| home.display().to_string()),
@@ -53,13 +53,13 @@ pub(crate) fn expand_home(path: &str) -> PathBuf {
 }
 
 /// A configuration file. Errors in other keys are reported when it is converted.
-pub(crate) struct OwnSettings {
+pub struct OwnSettings {
     request: Asked,
     source: Source,
 }
 
 impl OwnSettings {
-    pub(crate) fn read(request: Asked) -> OwnSettings {
+    pub fn read(request: Asked) -> OwnSettings {
         OwnSettings {
             source: Source::read(&request, &mut Totals::default(), &mut Vec::new()),
             request,
@@ -67,7 +67,7 @@ impl OwnSettings {
     }
 
     /// Returns the expanded value of a key, if the file has it.
-    pub(crate) fn get(&self, section: &str, key: &str) -> Result<Option<String>, String> {
+    pub fn get(&self, section: &str, key: &str) -> Result<Option<String>, String> {
         let entry =
             self.source.section(section).and_then(|section| self.source.value(section, key));
         let Some(entry) = entry else { return Ok(None) };
@@ -80,26 +80,26 @@ impl OwnSettings {
     }
 
     /// Returns the name of each section with the names of its keys.
-    pub(crate) fn sections(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
+    pub fn sections(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
         let sections = self.source.sections.iter();
         sections
             .map(|section| (section.name.as_str(), section.keys.keys().map(|key| &**key).collect()))
     }
 
     /// Returns whether a switch of `[supervisord]` is on.
-    pub(crate) fn is_on(&self, key: &str) -> Result<bool, String> {
+    pub fn is_on(&self, key: &str) -> Result<bool, String> {
         let parse =
             |text: String| parse_bool(&text).ok_or_else(|| format!("{key}={text}: invalid value"));
         self.get("supervisord", key)?.map_or(Ok(false), parse)
     }
 
     /// Parses a size such as `50MB`.
-    pub(crate) fn size(text: &str) -> Result<u64, String> {
+    pub fn size(text: &str) -> Result<u64, String> {
         parse_size(text).ok_or_else(|| format!("{text} is not a size"))
     }
 
     /// Parses a umask or a file mode.
-    pub(crate) fn mode(text: &str) -> Result<u32, String> {
+    pub fn mode(text: &str) -> Result<u32, String> {
         parse_umask(text).ok_or_else(|| format!("{text} is not an octal number"))
     }
 }

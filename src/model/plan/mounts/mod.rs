@@ -1,6 +1,6 @@
 //! Finds the mounts that a service needs, and the disks that a tree mounts itself.
 
-pub(crate) mod proxy;
+pub mod proxy;
 
 use std::cell::{LazyCell, OnceCell};
 use std::path::{Path, PathBuf};
@@ -23,13 +23,15 @@ fn empty_directory() -> Option<PathBuf> {
 impl WorkerPlan {
     /// Returns the required environment files that were missing when the tree was read, and still
     /// are.
-    pub(crate) fn missing_environment_files(&self) -> impl Iterator<Item = &Path> {
+    #[doc(hidden)]
+    pub fn missing_environment_files(&self) -> impl Iterator<Item = &Path> {
         let late = self.environment_files.iter().filter(|file| !file.may_miss && !file.there);
         late.map(|file| file.path.as_path()).filter(|path| hang::stat(path).is_err())
     }
 
     /// Returns the directories whose file systems have to be mounted before the service starts.
-    pub(crate) fn awaited_directories(&self) -> impl Iterator<Item = &Path> {
+    #[doc(hidden)]
+    pub fn awaited_directories(&self) -> impl Iterator<Item = &Path> {
         // supervisord knows no such wait, and systemd waits for the mounts of a unit by itself.
         let waits = self.supervisord.is_none() && self.unit.is_none() && !self.task;
         let own = self.directories.iter().chain(self.written_directory()).map(PathBuf::as_path);
@@ -39,7 +41,8 @@ impl WorkerPlan {
     /// Returns the commands that run when the service stops, apart from those for its container or
     /// unit.
     #[cfg(feature = "full")]
-    pub(crate) fn cleanup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
+    #[doc(hidden)]
+    pub fn cleanup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
         self.after_stop
             .iter()
             .chain(&self.stop.command)
@@ -48,25 +51,25 @@ impl WorkerPlan {
 }
 
 /// Returns the first bare mount point above one of `paths`.
-pub(crate) fn first_bare<'a>(mut paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
+pub fn first_bare<'a>(mut paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
     let bare = LazyCell::new(BareMounts::read);
     paths.find_map(|path| bare.above(path).cloned())
 }
 
 /// Looks for bare mount points on behalf of the services of one tree.
-pub(crate) struct MountCheck {
+pub struct MountCheck {
     bare: OnceCell<BareMounts>,
     declared: Vec<PathBuf>,
 }
 
 impl MountCheck {
-    pub(crate) fn new(workers: &[WorkerPlan]) -> MountCheck {
+    pub fn new(workers: &[WorkerPlan]) -> MountCheck {
         MountCheck { bare: OnceCell::new(), declared: declared_points(workers) }
     }
 
     /// Returns each key of a service that names a path below a bare mount point, with a message. A
     /// mount point that a `mount` child mounts is left out.
-    pub(crate) fn obstacles(&self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
+    pub fn obstacles(&self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
         let bare = self.bare.get_or_init(BareMounts::read);
         if bare.is_empty() || worker.supervisord.is_some() || worker.external.is_some() {
             return Vec::new();
@@ -96,7 +99,7 @@ impl MountCheck {
 }
 
 /// Returns the mount points of the `mount` children, without symbolic links.
-pub(crate) fn declared_points(workers: &[WorkerPlan]) -> Vec<PathBuf> {
+pub fn declared_points(workers: &[WorkerPlan]) -> Vec<PathBuf> {
     workers.iter().filter_map(|worker| worker.mount.as_deref()).map(fstab::resolve).collect()
 }
 
@@ -108,7 +111,7 @@ pub(crate) fn is_for_one_host(point: &Path) -> bool {
 
 /// Why a `mount` child cannot start on this host.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unmountable {
+pub enum Unmountable {
     #[error("/etc/fstab has no line for it")]
     NoLine,
     #[error("woodward lacks the right to mount, which needs root with CAP_SYS_ADMIN")]
@@ -130,7 +133,7 @@ impl Unmountable {
 }
 
 /// Returns the line of fstab for a mount point, if this process may mount it.
-pub(crate) fn mountable_line(point: &Path) -> Result<MountPoint, Unmountable> {
+pub fn mountable_line(point: &Path) -> Result<MountPoint, Unmountable> {
     let line = fstab::line_of(point).ok_or(Unmountable::NoLine)?;
     let may_mount = if nix::unistd::geteuid().is_root() {
         woodward_keeper::rights::capable(CAP_SYS_ADMIN)
@@ -143,7 +146,7 @@ pub(crate) fn mountable_line(point: &Path) -> Result<MountPoint, Unmountable> {
 
 /// Returns the mount point that an `after_stop` hook unmounts, if it is the unmount of a `mount`
 /// child.
-pub(crate) fn unmounted_by(hook: &[String]) -> Option<PathBuf> {
+pub fn unmounted_by(hook: &[String]) -> Option<PathBuf> {
     Some(fstab::resolve(&proxy::unmount_target(hook)?))
 }
 
@@ -153,19 +156,19 @@ fn exclusive_line(point: &Path) -> Option<MountPoint> {
 }
 
 /// Like [`unmounted_by`], but only for a disk that only one host may mount.
-pub(crate) fn disk_released_by(hook: &[String]) -> Option<PathBuf> {
+pub fn disk_released_by(hook: &[String]) -> Option<PathBuf> {
     Some(exclusive_line(&proxy::unmount_target(hook)?)?.path)
 }
 
 /// Returns the disks that move with a failover group.
 #[cfg(feature = "full")]
-pub(crate) fn exclusive_disks(workers: &[WorkerPlan]) -> Vec<MountPoint> {
+pub fn exclusive_disks(workers: &[WorkerPlan]) -> Vec<MountPoint> {
     workers.iter().filter_map(|worker| exclusive_line(worker.mount.as_deref()?)).collect()
 }
 
 /// Returns the working directory for an `after_stop` hook. Unlike a start, it cannot wait for a
 /// mount, and it must not write below a bare mount point.
-pub(crate) fn cleanup_directory(worker: &WorkerPlan) -> Option<PathBuf> {
+pub fn cleanup_directory(worker: &WorkerPlan) -> Option<PathBuf> {
     let own = worker.working_directory.as_deref()?;
     let bare = first_bare(worker.awaited_directories().filter(|it| *it == own));
     if bare.is_some()

@@ -1,4 +1,4 @@
-//! The commands of a `mount` child, which `tools/mount.rs` implements.
+//! The commands of a `mount` child, which `commands/mount.rs` implements.
 //!
 //! The child's process is a proxy, which mounts the file system and runs for as long as that is
 //! mounted. The unmount is the child's first `after_stop` hook. The engine, the keeper and the
@@ -15,13 +15,13 @@ const MOUNT: [&str; 3] = [OWN, "attend", "--mount"];
 const UNMOUNT: [&str; 4] = [OWN, "attend", "--mount", "--end"];
 
 /// The variable that gives the unmount its [`busy_timeout`], in milliseconds.
-pub(crate) const BUSY_TIMEOUT_VARIABLE: &str = "WOODWARD_BUSY_TIMEOUT";
+pub const BUSY_TIMEOUT_VARIABLE: &str = "WOODWARD_BUSY_TIMEOUT";
 /// A monitoring script or `updatedb` has usually left the disk by then.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns how long a busy disk is tried. The other half of `shutdown` is left for the unmount and
 /// the hooks.
-pub(crate) fn busy_timeout(shutdown: Option<Duration>) -> Duration {
+pub fn busy_timeout(shutdown: Option<Duration>) -> Duration {
     shutdown
         .map_or(MAX_BUSY_TIMEOUT, |shutdown| MAX_BUSY_TIMEOUT.min(after_stop_timeout(shutdown) / 2))
 }
@@ -35,13 +35,13 @@ pub(crate) fn unmount_command(point: &str) -> Vec<String> {
 }
 
 /// Returns the mount point, if a hook is an [`unmount_command`].
-pub(crate) fn unmount_target(hook: &[String]) -> Option<PathBuf> {
+pub fn unmount_target(hook: &[String]) -> Option<PathBuf> {
     let (point, command) = hook.split_last()?;
     (command == UNMOUNT).then(|| encoding::to_path(point))
 }
 
 /// Returns how the message about a failed `after_stop` hook begins.
-pub(crate) fn cleanup_label(hook: &[String]) -> String {
+pub fn cleanup_label(hook: &[String]) -> String {
     match unmount_target(hook) {
         Some(point) => format!("cannot unmount {}", point.display()),
         None if crate::plan::container::is_cleanup(hook) => {
@@ -53,7 +53,7 @@ pub(crate) fn cleanup_label(hook: &[String]) -> String {
 
 /// Why an unmount has failed. The number is the exit status of the hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum UnmountError {
+pub enum UnmountError {
     #[error("target is busy")]
     Busy = 32,
     #[error("it is still mounted; the log has the reason")]
@@ -68,7 +68,7 @@ pub(crate) enum UnmountError {
 
 impl UnmountError {
     /// Returns the error that an exit status stands for, if the hook is an [`unmount_command`].
-    pub(crate) fn of(hook: &[String], status: i32) -> Option<UnmountError> {
+    pub fn of(hook: &[String], status: i32) -> Option<UnmountError> {
         unmount_target(hook)?;
         [Self::Busy, Self::StillMounted, Self::DeviceInUse, Self::Unproved]
             .into_iter()

@@ -18,10 +18,10 @@ fn is_utc(name: &str) -> bool {
 
 /// A time zone from the system's database.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Zone {
+pub struct Zone {
     rules: TimeZone,
     /// The name as it was written, or `None` for the zone of the host.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
 }
 
 impl Zone {
@@ -30,7 +30,7 @@ impl Zone {
     }
 
     /// Loads a zone such as `America/Santiago`. UTC needs no database, under any of its names.
-    pub(crate) fn named(name: &str) -> Result<Zone, String> {
+    pub fn named(name: &str) -> Result<Zone, String> {
         if name.eq_ignore_ascii_case("UTC") {
             return Ok(Zone::utc());
         }
@@ -42,7 +42,7 @@ impl Zone {
     }
 
     /// Loads the zone that `TZ` or `/etc/localtime` names. A host that has neither uses UTC.
-    pub(crate) fn of_host() -> Result<Zone, String> {
+    pub fn of_host() -> Result<Zone, String> {
         // jiff would return the previous zone for up to five minutes after a change.
         jiff::tz::reset_system_time_zone_cache();
         let named = std::env::var("TZ").ok().filter(|name| !name.is_empty() && !is_utc(name));
@@ -89,16 +89,16 @@ fn why_missing() -> &'static str {
 
 /// An expression in a time zone.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Calendar {
-    pub(crate) expression: Expression,
-    pub(crate) zone: Zone,
+pub struct Calendar {
+    pub expression: Expression,
+    pub zone: Zone,
     /// The expression as it was written, followed by the zone if one was given separately.
     pub(super) text: String,
 }
 
 /// The part of a calendar that cannot be used, with the message.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CalendarError {
+pub enum CalendarError {
     #[error("{0}")]
     Expression(String),
     #[error("{0}")]
@@ -108,7 +108,7 @@ pub(crate) enum CalendarError {
 impl Calendar {
     /// Parses an expression. A zone at its end takes precedence over `zone`, and the default is the
     /// host's.
-    pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Result<Calendar, CalendarError> {
+    pub fn parse(text: &str, zone: Option<&Zone>) -> Result<Calendar, CalendarError> {
         let (expression, own_zone) = Expression::parse(text).map_err(|why| {
             CalendarError::Expression(format!("cannot read the schedule \"{text}\": {why}"))
         })?;
@@ -131,7 +131,7 @@ impl Calendar {
     ///
     /// It searches one period of constant offset at a time. A fixed time that a jump skips matches
     /// at the jump, and one that occurs twice matches the first time.
-    pub(crate) fn next(&self, after: i64) -> Option<i64> {
+    pub fn next(&self, after: i64) -> Option<i64> {
         let rules = &self.zone.rules;
         let mut within = Timestamp::from_second(after).ok()?;
         let mut from = after + 1;

@@ -32,7 +32,7 @@ type Values = Vec<u32>;
 
 /// A set of local dates and times.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Expression {
+pub struct Expression {
     seconds: Values,
     minutes: Values,
     hours: Values,
@@ -53,7 +53,7 @@ pub(crate) struct Expression {
 
 impl Expression {
     /// Parses an expression. Also returns the name of the time zone at its end, if it has one.
-    pub(crate) fn parse(text: &str) -> Result<(Expression, Option<&str>), String> {
+    pub fn parse(text: &str) -> Result<(Expression, Option<&str>), String> {
         let mut words: Vec<&str> = text.split_whitespace().collect();
         if let [minute, hour, day, month, weekday] = words[..] {
             return Ok((Expression::cron([minute, hour, day, month, weekday])?, None));
@@ -103,7 +103,7 @@ impl Expression {
 
     /// Parses the seven fields of supercronic, which begin with the second and end with the year.
     #[cfg(feature = "full")]
-    pub(crate) fn with_seconds(fields: [&str; 7]) -> Result<Expression, String> {
+    pub fn with_seconds(fields: [&str; 7]) -> Result<Expression, String> {
         let [second, minute, hour, day, month, weekday, year] =
             fields.map(|field| if field == "?" { "*" } else { field });
         Ok(Expression {
@@ -218,7 +218,7 @@ impl Expression {
     /// Returns the values for `OnCalendar=`. cron's choice between two kinds of days needs two of
     /// them.
     #[cfg(feature = "full")]
-    pub(crate) fn to_systemd(&self) -> Vec<String> {
+    pub fn to_systemd(&self) -> Vec<String> {
         if self.either_day {
             let Expression { days, weekdays, .. } = Expression::midnight();
             let by_date = Expression { weekdays, either_day: false, ..self.clone() };

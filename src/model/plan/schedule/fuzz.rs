@@ -11,13 +11,13 @@ const ZONES: [&str; 5] =
     ["UTC", "Europe/Berlin", "America/Santiago", "Australia/Lord_Howe", "Pacific/Apia"];
 
 /// Returns whether parsing this calendar would load a time zone that it names.
-pub(crate) fn names_a_zone(text: &str) -> bool {
+pub fn names_a_zone(text: &str) -> bool {
     matches!(Expression::parse(text), Ok((_, Some(zone))) if zone != "UTC")
 }
 
 /// Checks the due times of an expression after an instant. Returns the expression in systemd's
 /// syntax.
-pub(crate) fn calendar(text: &str, after: i64) -> Vec<String> {
+pub fn calendar(text: &str, after: i64) -> Vec<String> {
     let Ok((expression, _)) = Expression::parse(text) else { return Vec::new() };
     let rendered = expression.to_systemd();
     let again = rendered

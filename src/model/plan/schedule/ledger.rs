@@ -15,7 +15,7 @@ const MAX_SETBACK: i64 = 3 * 3600;
 
 /// Whether a job could start now.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Availability {
+pub enum Availability {
     Ready,
     /// Its previous run has not finished.
     Running,
@@ -27,7 +27,7 @@ pub(crate) enum Availability {
 
 /// What the caller has to do or to report.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// Start the run for this due time.
     Run(i64),
     /// Stop the previous run, to make room for this due time.
@@ -41,9 +41,9 @@ pub(crate) enum Decision {
 /// The progress of one job through its due times.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct JobLedger {
+pub struct JobLedger {
     /// All due times up to this instant are settled.
-    pub(crate) settled: i64,
+    pub settled: i64,
     /// The due time of the last run. It is not run again even if the clock is corrected.
     last_run: Option<i64>,
     /// The open due time waits for the previous run, so `late` does not apply to it.
@@ -59,18 +59,18 @@ pub(crate) struct JobLedger {
 
 impl JobLedger {
     /// Returns the ledger of a job that has no due times up to `now`.
-    pub(crate) fn starting_at(now: i64) -> JobLedger {
+    pub fn starting_at(now: i64) -> JobLedger {
         JobLedger { settled: now, ..JobLedger::default() }
     }
 
     /// Returns the first due time that is not settled. It may be in the past.
-    pub(crate) fn next(&self, schedule: &Schedule) -> Option<i64> {
+    pub fn next(&self, schedule: &Schedule) -> Option<i64> {
         let next = schedule.next(self.settled)?;
         if Some(next) == self.last_run { schedule.next(next) } else { Some(next) }
     }
 
     /// Returns the due time that would be run now, if any.
-    pub(crate) fn open(&self, schedule: &Schedule, now: i64) -> Option<i64> {
+    pub fn open(&self, schedule: &Schedule, now: i64) -> Option<i64> {
         let first = self.next(schedule).filter(|first| *first <= now)?;
         let due = schedule.latest(first, now);
         if Some(due) == self.last_run {
@@ -80,7 +80,7 @@ impl JobLedger {
     }
 
     /// Marks all due times up to `due` as settled.
-    pub(crate) fn settle(&mut self, due: i64) {
+    pub fn settle(&mut self, due: i64) {
         self.settled = due;
         self.queued = false;
         self.obstacle = None;
@@ -88,7 +88,7 @@ impl JobLedger {
 
     /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did
     /// not call in time, if it turns out that it did not.
-    pub(crate) fn advance(
+    pub fn advance(
         &mut self,
         schedule: &Schedule,
         now: i64,
@@ -164,7 +164,7 @@ impl JobLedger {
 
     /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle`
     /// instead of the previous run.
-    pub(crate) fn unqueue(&mut self, obstacle: &str) {
+    pub fn unqueue(&mut self, obstacle: &str) {
         if self.queued {
             self.queued = false;
             self.obstacle = Some(format!("it waited for the previous run, and then {obstacle}"));
@@ -172,7 +172,7 @@ impl JobLedger {
     }
 
     /// Moves the progress by this many seconds, because all due times have moved.
-    pub(crate) fn shift(&mut self, seconds: i64) {
+    pub fn shift(&mut self, seconds: i64) {
         self.settled = self.settled.saturating_add(seconds);
         self.last_run = self.last_run.map(|due| due.saturating_add(seconds));
     }
@@ -185,6 +185,6 @@ fn is_too_late(schedule: &Schedule, due: i64, now: i64) -> bool {
 /// Returns whether a node may claim `due` when `claimed` is the last due time that any node has
 /// claimed.
 #[cfg(feature = "full")]
-pub(crate) fn may_claim(due: i64, claimed: i64) -> bool {
+pub fn may_claim(due: i64, claimed: i64) -> bool {
     due > claimed || claimed.saturating_sub(due) > MAX_SETBACK
 }

@@ -11,39 +11,40 @@
 
 mod calendar;
 mod expression;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-pub(crate) mod ledger;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
+pub mod ledger;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-pub(crate) use calendar::{Calendar, CalendarError, Zone};
+pub(crate) use calendar::CalendarError;
+pub use calendar::{Calendar, Zone};
 #[cfg(feature = "full")]
-pub(crate) use expression::Expression;
+pub use expression::Expression;
 
 use crate::util::values::{durations, fnv1a, quantities};
 
 /// The default of `late`. It covers a restart of the daemon or of a dependency.
-pub(crate) const DEFAULT_LATE: Duration = Duration::from_secs(60);
+pub const DEFAULT_LATE: Duration = Duration::from_secs(60);
 
 /// The `schedule` of a one-shot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schedule {
-    pub(crate) times: Times,
+    pub times: Times,
     /// How long after a due time its run may still start. `None` means no limit.
-    pub(crate) late: Option<Duration>,
-    pub(crate) overlap: Overlap,
+    pub late: Option<Duration>,
+    pub overlap: Overlap,
     /// The upper bound of `offset`.
-    pub(crate) spread: Duration,
+    pub spread: Duration,
     /// The number of seconds that is added to every due time.
-    pub(crate) offset: i64,
+    pub offset: i64,
 }
 
 /// The due times of a schedule, before the offset is added.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Times {
+pub enum Times {
     /// Whenever one of these calendars matches.
     At(Vec<Calendar>),
     /// The multiples of this number of seconds. They are the same on all hosts and after every
@@ -53,7 +54,7 @@ pub(crate) enum Times {
 
 /// What happens when a job is due while its previous run is still going.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Overlap {
+pub enum Overlap {
     Skip,
     Wait,
     Replace,
@@ -61,7 +62,7 @@ pub(crate) enum Overlap {
 
 impl Schedule {
     /// Returns the first due time after `after`, or `None` if there are no more.
-    pub(crate) fn next(&self, after: i64) -> Option<i64> {
+    pub fn next(&self, after: i64) -> Option<i64> {
         let after = after.checked_sub(self.offset)?;
         let due = match &self.times {
             Times::At(calendars) => {
@@ -93,7 +94,7 @@ impl Schedule {
 
     /// Returns the due times after `after`, in order.
     #[cfg(any(test, feature = "full"))]
-    pub(crate) fn upcoming(&self, after: i64) -> impl Iterator<Item = i64> + '_ {
+    pub fn upcoming(&self, after: i64) -> impl Iterator<Item = i64> + '_ {
         std::iter::successors(self.next(after), |due| self.next(*due))
     }
 
@@ -105,7 +106,7 @@ impl Schedule {
 
     /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule
     /// with any offset.
-    pub(crate) fn shift_from(&self, earlier: &str) -> Option<i64> {
+    pub fn shift_from(&self, earlier: &str) -> Option<i64> {
         let rest = earlier.strip_prefix(&Schedule { offset: 0, ..self.clone() }.to_string())?;
         let offset = match rest {
             "" => 0,
@@ -115,13 +116,13 @@ impl Schedule {
     }
 
     /// Returns the host's zone as it was when the schedule was read, if any calendar uses it.
-    pub(crate) fn host_zone(&self) -> Option<&Zone> {
+    pub fn host_zone(&self) -> Option<&Zone> {
         let Times::At(calendars) = &self.times else { return None };
         calendars.iter().map(|calendar| &calendar.zone).find(|zone| zone.name.is_none())
     }
 
     /// Replaces the zone of the calendars that use the host's.
-    pub(crate) fn set_host_zone(&mut self, zone: &Zone) {
+    pub fn set_host_zone(&mut self, zone: &Zone) {
         let Times::At(calendars) = &mut self.times else { return };
         for calendar in calendars.iter_mut().filter(|calendar| calendar.zone.name.is_none()) {
             calendar.zone = zone.clone();
@@ -129,7 +130,7 @@ impl Schedule {
     }
 
     /// Formats an instant in the schedule's time zone, such as `Sun 2026-09-06 01:00:00 -03`.
-    pub(crate) fn show(&self, instant: i64) -> String {
+    pub fn show(&self, instant: i64) -> String {
         match &self.times {
             Times::At(calendars) if !calendars.is_empty() => calendars[0].zone.show(instant),
             _ => Zone::of_host().unwrap_or_else(|_| Zone::utc()).show(instant),
@@ -152,7 +153,7 @@ impl std::fmt::Display for Schedule {
 }
 
 /// Hashes a text with FNV-1a, whose result is the same in every release.
-pub(crate) fn stable_hash(text: &str) -> u64 {
+pub fn stable_hash(text: &str) -> u64 {
     let hash = fnv1a(text.bytes());
     hash ^ (hash >> 32)
 }

@@ -24,7 +24,7 @@ const MAX_ARGUMENT_PAGES: usize = 32;
 type Attempt = fn(&Path) -> io::Result<()>;
 
 /// A value of a service that its start could not use.
-pub(crate) struct Unusable {
+pub struct Unusable {
     key: &'static str,
     what: String,
     pub error: io::Error,
@@ -38,7 +38,7 @@ impl Display for Unusable {
 
 /// Reports what would be unusable on any host, or is refused or blocked on this one. Other errors
 /// depend on the user who runs woodward, or on files that may yet be installed.
-pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &WorkerPlan) {
+pub(crate) fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &WorkerPlan) {
     for unusable in unusable_paths(plan) {
         let span = settings.span(unusable.key).unwrap_or(own);
         let error = &unusable.error;
@@ -54,7 +54,7 @@ pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &Wo
 
 /// Returns what the start of a service could not use. A file system that does not respond is left
 /// out. It blocks on the file system.
-pub(crate) fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
+pub fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
     let mut all = long_arguments(worker);
 
     // The service uses these two with its own rights, so only their length matters.

@@ -28,7 +28,7 @@ pub struct Admission {
     paths: BTreeSet<PathBuf>,
     /// One service for each identity, with only its path and that identity. Unlike a plan, this
     /// list exists even if the tree has errors.
-    pub(crate) users: Vec<WorkerPlan>,
+    pub users: Vec<WorkerPlan>,
     /// Whether the tree is that of a container's init. An image often gives all its files to the
     /// service's user, including the script that starts woodward.
     pub(in crate::tree) is_init: bool,
@@ -58,7 +58,7 @@ impl Admission {
     }
 
     /// Judges only the disks of the services whose paths `select` accepts.
-    pub(crate) fn keep_disks_of(&mut self, select: impl Fn(&str) -> bool) {
+    pub fn keep_disks_of(&mut self, select: impl Fn(&str) -> bool) {
         self.undeclared_disks.retain(|disk| select(&disk.service));
     }
 
@@ -107,12 +107,7 @@ impl Admission {
     /// `given` is the path by which the tree was named, which may be a pointer file. `earlier` has
     /// the services of the last revision. They count too, because a service that has changed
     /// the files can also have removed its own `user` from them.
-    pub(crate) fn refusals(
-        &self,
-        plan: &Plan,
-        given: &Path,
-        earlier: &[WorkerPlan],
-    ) -> Vec<Diagnostic> {
+    pub fn refusals(&self, plan: &Plan, given: &Path, earlier: &[WorkerPlan]) -> Vec<Diagnostic> {
         let mut refusals: Vec<Diagnostic> = self.missing_keys.values().cloned().collect();
 
         // One child cures the errors of all services on a disk.
@@ -189,7 +184,7 @@ fn one_for_each_user<'w>(
 impl Reading {
     /// Accepts the waits for disks that other trees of the same daemon mount. `mounted` returns
     /// their mount points, and is called only if there is such a wait.
-    pub(crate) fn beside(mut self, mounted: impl FnOnce() -> Vec<PathBuf>) -> Reading {
+    pub fn beside(mut self, mounted: impl FnOnce() -> Vec<PathBuf>) -> Reading {
         let disks = &mut self.admission.undeclared_disks;
         if disks.iter().any(|disk| disk.reliance == Reliance::Waits) {
             let mounted = mounted();
@@ -201,11 +196,7 @@ impl Reading {
     /// Turns the [refusals](Admission::refusals) of a valid tree into errors, and then drops its
     /// plan. `earlier` returns the services of the last revision of the tree with this ID. Never
     /// call this for a stored revision.
-    pub(crate) fn admit(
-        mut self,
-        given: &Path,
-        earlier: impl FnOnce(&str) -> Vec<WorkerPlan>,
-    ) -> Reading {
+    pub fn admit(mut self, given: &Path, earlier: impl FnOnce(&str) -> Vec<WorkerPlan>) -> Reading {
         let Some(plan) = &self.plan else { return self };
         let earlier =
             if self.admission.guards_files() { earlier(&plan.tree.id) } else { Vec::new() };
@@ -220,7 +211,7 @@ impl Reading {
 }
 
 /// Returns one service for each user of the tree with this ID, or `None` if it is not `running`.
-pub(crate) fn running_users<'p>(
+pub fn running_users<'p>(
     running: impl IntoIterator<Item = &'p Plan>,
     id: &str,
 ) -> Option<Vec<WorkerPlan>> {
@@ -229,7 +220,7 @@ pub(crate) fn running_users<'p>(
 }
 
 /// Returns the mount points of the `mount` children in these tree files, without symbolic links.
-pub(crate) fn mount_points_in(files: &[impl AsRef<Path>], options: &Options) -> Vec<PathBuf> {
+pub fn mount_points_in(files: &[impl AsRef<Path>], options: &Options) -> Vec<PathBuf> {
     let mut points = Vec::new();
     for file in files {
         let reading = read_without_keys(&follow_pointer(file.as_ref()), options);

@@ -33,7 +33,7 @@ const ENDLESS_INTENSITY: u32 = 100;
 
 /// Warns if the root's `before_apply` commands have privileges that its `defaults` take from the
 /// services.
-pub fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) {
+pub(crate) fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) {
     let chooses_user = |command: &Vec<String>| {
         let program = command.first().and_then(|program| program.rsplit('/').next());
         matches!(program, Some("runuser" | "setpriv" | "su" | "sudo"))
@@ -52,7 +52,7 @@ pub fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) 
 }
 
 /// Warns about a supervisor and its children.
-pub fn supervisor(
+pub(crate) fn supervisor(
     report: &mut Report,
     written: &Table,
     settings: &DecodedTable,
@@ -132,7 +132,7 @@ fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild) -> Option
 }
 
 /// Warns about a service.
-pub fn worker(
+pub(crate) fn worker(
     report: &mut Report,
     programs: &mut Programs,
     own: &Table,
@@ -417,7 +417,12 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
 
 /// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is
 /// missing or does not fit.
-pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
+pub(crate) fn lacks(
+    report: &mut Report,
+    span: Span,
+    path: &Path,
+    fits: fn(&FileStat) -> bool,
+) -> bool {
     match hang::stat(path) {
         Err(error) if hang::is_unanswered(&error) => {
             report_unresponsive(report, span, path);
@@ -430,7 +435,7 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
 /// The results of searching for programs during one reading. Most services of a large tree share
 /// their program.
 #[derive(Default)]
-pub struct Programs {
+pub(crate) struct Programs {
     searches: HashMap<Search, Result<bool, PathBuf>>,
     /// The mount points of the `mount` children so far.
     disks: Vec<PathBuf>,

@@ -348,7 +348,7 @@ pub fn why_unnecessary(written: &str) -> Option<&'static str> {
 }
 
 /// Suggests one of the `allowed` values for an unknown value.
-pub fn suggest_value(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
+pub(crate) fn suggest_value(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     let lower = written.to_lowercase();
     let other =

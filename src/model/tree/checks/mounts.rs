@@ -19,7 +19,7 @@ const KEYS: [&str; 5] = ["mount", "directories", "working_directory", "output", 
 
 /// The positions of those keys, by the index of their service.
 #[derive(Default)]
-pub struct MountKeys(HashMap<(usize, &'static str), Span>);
+pub(crate) struct MountKeys(HashMap<(usize, &'static str), Span>);
 
 impl MountKeys {
     pub fn add(&mut self, service: usize, settings: &DecodedTable) {

@@ -26,7 +26,12 @@ static PATH_KEYS: LazyLock<Vec<ServiceKey>> = LazyLock::new(|| {
 });
 
 /// Warns about the paths and the environment values of a service.
-pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
+pub(crate) fn advise(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+) {
     let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
     for &key in PATH_KEYS.iter() {
         let is_command = key.key.kind.is_command();

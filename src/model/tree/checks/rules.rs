@@ -19,7 +19,7 @@ use crate::tree::syntax::value::{Data, Table, Value};
 use crate::util::diagnostic::source::Span;
 
 /// A name in `after` that is not a sibling.
-pub struct UnknownSibling {
+pub(crate) struct UnknownSibling {
     /// The path of the child that has the name in `key`.
     pub path: String,
     pub key: &'static str,
@@ -34,12 +34,12 @@ pub struct UnknownSibling {
 /// Returns whether a child table defines a service. It does if it has one of the [`PROGRAM_KEYS`].
 /// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing
 /// command if it does not.
-pub fn is_worker(table: &Table) -> bool {
+pub(crate) fn is_worker(table: &Table) -> bool {
     has_program_key(table) || !has_supervisor_key(table)
 }
 
 /// The keys that define what a service runs. A service needs at least one of them.
-pub const PROGRAM_KEYS: [&str; 4] = ["command", "unit", "container", "mount"];
+pub(crate) const PROGRAM_KEYS: [&str; 4] = ["command", "unit", "container", "mount"];
 
 fn has_program_key(table: &Table) -> bool {
     PROGRAM_KEYS.iter().any(|key| table.has(key))
@@ -47,7 +47,7 @@ fn has_program_key(table: &Table) -> bool {
 
 /// Checks a supervisor and everything below it as written, before expansion. This includes the
 /// children that will be left out.
-pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
+pub(crate) fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     let context = Context { mode: Mode::Literal, ..Context::default() };
     decode::table(vars, table, Section { keys, name: path, parent_keys: None }, &context);
 
@@ -143,7 +143,7 @@ fn has_supervisor_key(table: &Table) -> bool {
 }
 
 /// Returns a service's table without the keys that [`report_supervisor_keys`] has reported.
-pub fn without_supervisor_keys(table: &Table) -> Cow<'_, Table> {
+pub(crate) fn without_supervisor_keys(table: &Table) -> Cow<'_, Table> {
     let mut table = Cow::Borrowed(table);
     if has_program_key(&table) && has_supervisor_key(&table) {
         table.to_mut().entries.retain(|entry| !is_supervisor_only(&entry.key));
@@ -153,7 +153,7 @@ pub fn without_supervisor_keys(table: &Table) -> Cow<'_, Table> {
 
 /// Checks the rules that relate the keys of a service. `own` is the service's table without
 /// inherited keys.
-pub fn worker(
+pub(crate) fn worker(
     vars: &mut Variables,
     own: &Table,
     settings: &DecodedTable,
@@ -259,7 +259,7 @@ const TASK_KEYS: &[&str] = &[
 ];
 
 /// Checks the keys of a task, which runs inside a program that embeds the tree.
-pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
+pub(crate) fn check_task(vars: &mut Variables, own: &Table, path: &str) {
     if !vars.has_tasks {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
         vars.report
@@ -282,7 +282,7 @@ pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
 
 /// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each
 /// condition.
-pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t Value)> {
+pub(crate) fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t Value)> {
     let mut all = Vec::new();
     for entry in &table.entries {
         let name = format!("{prefix}{}", entry.key);
@@ -297,7 +297,7 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
 /// Checks the rules between siblings (`significant`, `after`, `optional_after`, `restart_with` and
 /// cycles), and fills in the dependencies of each child. The first `before` entries of
 /// `reader.left_out` belong to other supervisors.
-pub fn check_siblings(
+pub(crate) fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
     parent: &str,
@@ -479,7 +479,7 @@ fn report_cycles(reader: &mut Reader, children: &mut [PlannedChild]) {
 
 /// Reports each name in `after` or `optional_after` that is not a sibling. The hint gives its real
 /// path or a similar sibling.
-pub fn report_unknown_siblings(reader: &mut Reader) {
+pub(crate) fn report_unknown_siblings(reader: &mut Reader) {
     let unknown = std::mem::take(&mut reader.unknown_siblings);
     if unknown.is_empty() {
         return;

@@ -7,7 +7,7 @@ use crate::tree::syntax::value::{Data, Value};
 use crate::util::values::quantities::{duration, signal, signal_name};
 
 /// Returns the inline table, in TOML syntax, that `value` probably stands for under `key`.
-pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
+pub(crate) fn suggest_table(key: &str, value: &Value) -> Option<String> {
     let text = value.text();
     let number = match value.data {
         Data::Integer(number) => Some(number),

@@ -15,7 +15,12 @@ type Row = (Option<Datum>, BTreeMap<String, Datum>);
 
 /// Returns one list for each item of `each`. Each list has the items of the enclosing `each` keys,
 /// followed by that item.
-pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -> Vec<Vec<Item>> {
+pub(crate) fn items(
+    vars: &mut Variables,
+    each: &Value,
+    table: &Table,
+    level: &Level,
+) -> Vec<Vec<Item>> {
     let Some(entry) =
         each.table().filter(|each| each.entries.len() == 1).map(|each| each.entries[0].clone())
     else {
@@ -173,7 +178,7 @@ fn read_inventory(
 }
 
 /// Checks that a variable name matches `[a-z][a-z0-9_]*` and is not reserved.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
         return Err(format!(
             "`{name}` is a built-in variable, reserved in ${{}}; choose another name"

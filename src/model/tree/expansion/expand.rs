@@ -31,7 +31,7 @@ use crate::util::diagnostic::{Report, Severity};
 use crate::util::input::limits::{CHILDREN, NESTING};
 
 /// The state of reading one tree.
-pub struct Reader {
+pub(crate) struct Reader {
     /// The variables and the diagnostics.
     pub vars: Variables,
     /// The cache of environment files.
@@ -74,7 +74,7 @@ pub struct Reader {
 
 /// What the children of a supervisor inherit from it and its ancestors.
 #[derive(Clone)]
-pub struct Level {
+pub(crate) struct Level {
     /// The path of the supervisor.
     pub path: String,
     /// The current items of the enclosing `each` keys.
@@ -107,7 +107,7 @@ impl Level {
 }
 
 /// A planned child, with the positions that diagnostics about siblings need.
-pub struct PlannedChild {
+pub(crate) struct PlannedChild {
     /// The engine's specification of the child.
     pub child: spec::Child,
     /// The full path.
@@ -118,7 +118,7 @@ pub struct PlannedChild {
 }
 
 /// The siblings that a child names, with their positions.
-pub struct NamedSiblings {
+pub(crate) struct NamedSiblings {
     pub after: Vec<(String, Span)>,
     pub optional_after: Vec<(String, Span)>,
     pub restart_with: Vec<(String, Span)>,

@@ -8,7 +8,7 @@ use crate::util::input::limits::NESTING;
 /// The parsed contents of a `${...}`. The `${env.NAME:-...}` forms are handled elsewhere. Ranges
 /// are byte offsets in the text given to [`parse`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Expression {
+pub(crate) enum Expression {
     /// An integer.
     Number(i64),
     /// A name, which may contain dots.
@@ -21,7 +21,7 @@ pub enum Expression {
 
 /// A syntax error in an expression.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SyntaxError {
+pub(crate) struct SyntaxError {
     /// The byte range of the error in the text.
     pub range: Range<usize>,
     /// The error message.
@@ -29,7 +29,7 @@ pub struct SyntaxError {
 }
 
 /// Parses the text between the braces.
-pub fn parse(text: &str) -> Result<Expression, SyntaxError> {
+pub(crate) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     let mut parser = Parser { text, at: 0, operands: 0 };
     let expression = parser.sum()?;
     match parser.peek() {
@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Result<Expression, SyntaxError> {
 }
 
 /// Applies an operator to 64-bit integers. Overflow and division by zero are errors.
-pub fn compute(left: i64, operator: char, right: i64) -> Result<i64, String> {
+pub(crate) fn compute(left: i64, operator: char, right: i64) -> Result<i64, String> {
     if matches!(operator, '/' | '%') && right == 0 {
         return Err("division by zero".to_owned());
     }

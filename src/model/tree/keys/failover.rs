@@ -3,7 +3,7 @@
 use super::{Key, Kind, PathUse, key};
 
 /// Keys of `[failover]`.
-pub const FAILOVER: &[Key] = &[
+pub(crate) const FAILOVER: &[Key] = &[
     key(
         "engine",
         Kind::Choice(&["etcd", "pacemaker"]),

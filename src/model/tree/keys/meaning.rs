@@ -13,9 +13,9 @@ pub struct Meaning {
     /// When a change of the key takes effect.
     pub apply: Apply,
     /// What the key means for a service that sets `unit`.
-    pub unit: Unit,
+    pub(crate) unit: Unit,
     /// What the key means for a service that sets `container`.
-    pub container: Container,
+    pub(crate) container: Container,
 }
 
 /// When a change of a key takes effect.
@@ -36,7 +36,7 @@ pub enum Apply {
 
 /// What a key means for a service that is an existing systemd unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     /// The key has its usual meaning.
     Allowed,
     /// The key is refused, because it controls the process and so belongs in the unit file.
@@ -49,7 +49,7 @@ pub enum Unit {
 
 /// What a key means for a service that runs in a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Container {
+pub(crate) enum Container {
     /// The key takes effect on the host.
     OnHost,
     /// The key takes effect in the container, and its paths refer to files there.
@@ -86,7 +86,7 @@ pub enum PathUse {
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceKey {
     /// The table that contains the key, if there is one.
-    pub table: Option<&'static Key>,
+    pub(crate) table: Option<&'static Key>,
     /// The row of the key.
     pub key: &'static Key,
     /// The key's own meaning, or else that of its table.
@@ -103,7 +103,7 @@ impl fmt::Display for ServiceKey {
 }
 
 /// Returns every key of a service once. Each table is followed by the keys inside it.
-pub fn of_service() -> impl Iterator<Item = ServiceKey> {
+pub(crate) fn of_service() -> impl Iterator<Item = ServiceKey> {
     let inherited = INHERITED.iter().filter(|key| find(&[CHILD], key.name).is_none());
     WORKER.iter().chain(CHILD).chain(inherited).filter_map(with_inner_keys).flatten()
 }

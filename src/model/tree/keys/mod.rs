@@ -11,22 +11,21 @@ mod meaning;
 mod plain;
 mod probes;
 mod proof;
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 pub mod samples;
 mod service;
 mod supervisor;
 mod tables;
 
-pub use failover::FAILOVER;
+pub(crate) use failover::FAILOVER;
 pub use help::Help;
-pub use meaning::{
-    Apply, Container, Meaning, PathUse, ServiceKey, Unit, column, find_of_service, of_service,
-};
+pub use meaning::{Apply, PathUse, column, find_of_service};
+pub(crate) use meaning::{Container, Meaning, ServiceKey, Unit, of_service};
 pub use plain::Plain;
-pub use probes::{Role, is_probe, repeatable_probes, role};
+pub(crate) use probes::{Role, is_probe, repeatable_probes, role};
 pub use proof::Proof;
-pub use service::{CHILD, WORKER};
-pub use supervisor::SUPERVISOR;
+pub(crate) use service::{CHILD, WORKER};
+pub(crate) use supervisor::SUPERVISOR;
 
 use service::INHERITED;
 use supervisor::{INNER, ROOT};
@@ -46,9 +45,9 @@ pub struct Key {
     #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no help"))]
     pub help: Help,
     /// What the key means for an apply, a unit and a container. Every key of a service needs it.
-    pub meaning: Option<Meaning>,
+    pub(crate) meaning: Option<Meaning>,
     /// The key's part in a probe.
-    pub role: Role,
+    pub(crate) role: Role,
     /// What is known about the key in native systemd units.
     #[cfg_attr(
         not(feature = "full"),
@@ -63,11 +62,11 @@ pub struct Key {
     pub plain: Option<Plain>,
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always
     /// a table.
-    #[cfg(test)]
-    pub sample: samples::Sample,
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) sample: samples::Sample,
     /// How the path in the value is used. Every key with a path needs it, and
     /// `tests/privileged/links.rs` tries each guarded one.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub path: Option<PathUse>,
 }
 
@@ -177,9 +176,9 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
         role: Role::Setting,
         proof: Proof::None,
         plain: None,
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         sample: samples::Sample::NONE,
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         path: None,
     }
 }
@@ -197,7 +196,7 @@ impl Key {
 }
 
 /// Only the tests need the samples, so the program drops them. `samples.rs` explains these methods.
-#[cfg(not(test))]
+#[cfg(not(any(test, feature = "testing")))]
 impl Key {
     const fn sample(self, _: &str) -> Key {
         self

@@ -5,7 +5,7 @@ use super::{Apply, Container, Key, Kind, PathUse, Plain, Unit, key};
 /// What a key of `ready` or `health` has to do with probes. A table may have at most one probe,
 /// which replaces any inherited probe and its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// The key is not tied to one probe.
     Setting,
     /// The key selects a probe that `health` cannot take over from `ready`.
@@ -73,7 +73,7 @@ const OPERATION: Key = key(
 .beside("corbaloc = 'corbaloc::127.0.0.1:7/X'");
 
 /// Keys of `ready`.
-pub const READY: &[Key] = &[
+pub(crate) const READY: &[Key] = &[
     key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET.")
         .proved()
         .role(Role::NeedsProcess)
@@ -184,7 +184,7 @@ pub const READY: &[Key] = &[
 ];
 
 /// Keys of `health`.
-pub const HEALTH: &[Key] = &[
+pub(crate) const HEALTH: &[Key] = &[
     key("tcp", Kind::TcpAddress, "", "Healthy if host:port accepts a connection.")
         .proved()
         .role(Role::Repeatable)
@@ -309,7 +309,7 @@ pub const HEALTH: &[Key] = &[
 ];
 
 /// Keys of `busy`.
-pub const BUSY: &[Key] = &[
+pub(crate) const BUSY: &[Key] = &[
     key("file", Kind::Path, "", "Busy while this file exists.")
         .path(PathUse::Guarded)
         .role(Role::Probe)
@@ -366,16 +366,16 @@ pub const BUSY: &[Key] = &[
 ];
 
 /// Returns the role of a key of `ready` or `health`.
-pub fn role(name: &str) -> Role {
+pub(crate) fn role(name: &str) -> Role {
     READY.iter().chain(HEALTH).find(|key| key.name == name).map_or(Role::Setting, |key| key.role)
 }
 
 /// Returns whether a key of `ready` or `health` selects a probe.
-pub fn is_probe(name: &str) -> bool {
+pub(crate) fn is_probe(name: &str) -> bool {
     matches!(role(name), Role::Probe | Role::Repeatable | Role::NeedsProcess)
 }
 
 /// Returns the keys of the probes in `ready` that `health` can repeat.
-pub fn repeatable_probes() -> impl Iterator<Item = &'static str> {
+pub(crate) fn repeatable_probes() -> impl Iterator<Item = &'static str> {
     READY.iter().filter(|key| key.role == Role::Repeatable).map(|key| key.name)
 }

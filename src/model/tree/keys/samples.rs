@@ -4,7 +4,7 @@ use super::{Key, Kind, PathUse, ServiceKey, of_service};
 
 /// A use of a key, as pieces of TOML. An empty piece is left out.
 #[derive(Clone, Copy, Debug)]
-pub struct Sample {
+pub(crate) struct Sample {
     value: &'static str,
     was: &'static str,
     beside: &'static str,
@@ -65,12 +65,12 @@ pub fn changes() -> Vec<Change> {
 }
 
 /// Returns the sample value of a key.
-pub fn value(key: ServiceKey) -> &'static str {
+pub(crate) fn value(key: ServiceKey) -> &'static str {
     key.key.sample.value
 }
 
 /// Returns the lines that give `key` this value, or leave it out if the value is empty.
-pub fn lines(key: ServiceKey, value: &str) -> String {
+pub(crate) fn lines(key: ServiceKey, value: &str) -> String {
     let sample = key.key.sample;
     let own = if value.is_empty() { String::new() } else { format!("{} = {value}", key.key.name) };
     let pieces: Vec<&str> =
@@ -88,7 +88,7 @@ pub fn lines(key: ServiceKey, value: &str) -> String {
 }
 
 /// Adds an `id` and a `command` to the lines of a service if it needs them.
-pub fn service(lines: &str) -> String {
+pub(crate) fn service(lines: &str) -> String {
     let has = |start: &&str| lines.lines().any(|line| line.starts_with(start));
     let id = if has(&"id =") { "" } else { "id = 'w'\n" };
     let has_program = ["command =", "unit =", "mount =", "kind = 'external'"].iter().any(has);

@@ -46,7 +46,7 @@ const SIGNIFICANT: Key = key(
 .needs("restart = 'transient'");
 
 /// The keys of every child, whether it is a supervisor or a service.
-pub const CHILD: &[Key] = &[
+pub(crate) const CHILD: &[Key] = &[
     RESTART_TYPE,
     SIGNIFICANT,
     key(
@@ -169,7 +169,7 @@ pub const CHILD: &[Key] = &[
 
 /// The keys that define a worker, which is any child that is not a supervisor. They are not
 /// inherited.
-pub const WORKER: &[Key] = &[
+pub(crate) const WORKER: &[Key] = &[
     key(
         "id",
         Kind::Id,
@@ -392,7 +392,7 @@ pub const WORKER: &[Key] = &[
 ];
 
 /// The keys that control how a service runs. `[defaults]` allows exactly these.
-pub const INHERITED: &[Key] = &[
+pub(crate) const INHERITED: &[Key] = &[
     key(
         "container",
         Kind::Table(&[CONTAINER]),

@@ -7,7 +7,7 @@ use super::{Key, Kind, PathUse, Plain, Proof, key};
 const STRATEGY: &[&str] = &["one_for_one", "one_for_all", "rest_for_one", "simple_one_for_one"];
 
 /// The keys of every supervisor, including the root.
-pub const SUPERVISOR: &[Key] = &[
+pub(crate) const SUPERVISOR: &[Key] = &[
     key(
         "id",
         Kind::Id,
@@ -173,7 +173,7 @@ pub const SUPERVISOR: &[Key] = &[
 ];
 
 /// The keys that only the root has.
-pub const ROOT: &[Key] = &[
+pub(crate) const ROOT: &[Key] = &[
     key(
         "exhausted",
         Kind::Choice(&["exit", "park", "failover", "reboot"]),
@@ -251,7 +251,7 @@ pub const ROOT: &[Key] = &[
 ];
 
 /// The keys that only a nested supervisor has.
-pub const INNER: &[Key] = &[
+pub(crate) const INNER: &[Key] = &[
     key(
         "exhausted",
         Kind::Choice(&["escalate", "park"]),

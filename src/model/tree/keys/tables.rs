@@ -4,7 +4,7 @@
 use super::{Apply, Container, Key, Keys, Kind, PathUse, Plain, Proof, Unit, key};
 
 /// Keys of `container`.
-pub const CONTAINER: &[Key] = &[
+pub(crate) const CONTAINER: &[Key] = &[
     key(
         "image",
         Kind::Text,
@@ -144,7 +144,7 @@ pub const CONTAINER: &[Key] = &[
 ];
 
 /// Keys of `schedule`.
-pub const SCHEDULE: &[Key] = &[
+pub(crate) const SCHEDULE: &[Key] = &[
     key("at", Kind::Paths, "", "A cron or systemd calendar expression, or a list of them.")
         .proved()
         .sample("'2191-01-01'")
@@ -189,7 +189,7 @@ pub const SCHEDULE: &[Key] = &[
 ];
 
 /// Keys of `backoff`.
-pub const BACKOFF: &[Key] = &[
+pub(crate) const BACKOFF: &[Key] = &[
     key(
         "immediate",
         Kind::Integer(0, 1_000_000),
@@ -234,7 +234,7 @@ pub const BACKOFF: &[Key] = &[
 ];
 
 /// Keys of `limit`.
-pub const LIMIT: &[Key] = &[
+pub(crate) const LIMIT: &[Key] = &[
     key("intensity", Kind::Integer(0, 1_000_000), "5", "The most restarts allowed within period.")
         .proved()
         .sample("7")
@@ -289,7 +289,7 @@ pub const LIMIT: &[Key] = &[
 ];
 
 /// The keys of one element of `listen`.
-pub const LISTEN: Keys = &[&[
+pub(crate) const LISTEN: Keys = &[&[
     key(
         "name",
         Kind::Text,
@@ -367,7 +367,7 @@ const fn rlimit(name: &'static str, about: &'static str) -> Key {
 }
 
 /// Keys of `limits`.
-pub const LIMITS: &[Key] = &[
+pub(crate) const LIMITS: &[Key] = &[
     rlimit("as", "Address space, bytes.").directive(),
     rlimit("core", "Core files, bytes.").proved(),
     rlimit("cpu", "CPU time, seconds.").directive(),
@@ -387,7 +387,7 @@ pub const LIMITS: &[Key] = &[
 ];
 
 /// Keys of `output` as a table.
-pub const OUTPUT: &[Key] = &[
+pub(crate) const OUTPUT: &[Key] = &[
     key(
         "file",
         Kind::Path,
@@ -448,7 +448,7 @@ pub const OUTPUT: &[Key] = &[
 ];
 
 /// Keys of `log_rate_limit`.
-pub const RATE: &[Key] = &[
+pub(crate) const RATE: &[Key] = &[
     key(
         "lines",
         Kind::Integer(1, 1_000_000_000),
@@ -462,7 +462,7 @@ pub const RATE: &[Key] = &[
 ];
 
 /// Keys of `stop`.
-pub const STOP: &[Key] = &[
+pub(crate) const STOP: &[Key] = &[
     key(
         "command",
         Kind::Command,
@@ -545,7 +545,7 @@ pub const STOP: &[Key] = &[
 ];
 
 /// Keys of `before_kill`.
-pub const BEFORE_KILL: &[Key] = &[
+pub(crate) const BEFORE_KILL: &[Key] = &[
     key(
         "command",
         Kind::Command,
@@ -560,7 +560,7 @@ pub const BEFORE_KILL: &[Key] = &[
 ];
 
 /// Keys of `reload`.
-pub const RELOAD: &[Key] = &[
+pub(crate) const RELOAD: &[Key] = &[
     key("signal", Kind::Signal, "", "A signal to send to the main process.")
         .proved()
         .sample("'SIGHUP'"),

@@ -34,14 +34,14 @@ static CACHE: Mutex<BTreeMap<PathBuf, Arc<Hashes>>> = Mutex::new(BTreeMap::new()
 /// are executable. Digests are stored and compared between hosts, so the computation must never
 /// change.
 #[derive(Clone, Copy)]
-pub(crate) struct Digest(pub u64);
+pub struct Digest(pub u64);
 
 impl Digest {
     /// The digest of a path that has no files.
-    pub(crate) const EMPTY: Digest = Digest(FNV_START);
+    pub const EMPTY: Digest = Digest(FNV_START);
 
     /// Adds a file. The files must be added in the order of their paths.
-    pub(crate) fn add(&mut self, name: &Path, mode: u32, contents: u64) {
+    pub fn add(&mut self, name: &Path, mode: u32, contents: u64) {
         let named = fnv1a_continued(self.0, name.as_os_str().as_encoded_bytes());
         let marked = fnv1a_continued(named, &[0, u8::from(mode & 0o100 != 0)]);
         self.0 = fnv1a_continued(marked, &contents.to_le_bytes());
@@ -50,7 +50,7 @@ impl Digest {
 
 /// Returns the hash of a file's contents, as [`Digest::add`] needs it.
 #[cfg(feature = "full")]
-pub(crate) fn hash_contents(bytes: &[u8]) -> u64 {
+pub fn hash_contents(bytes: &[u8]) -> u64 {
     fnv1a_continued(FNV_START, bytes)
 }
 

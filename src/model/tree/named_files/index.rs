@@ -19,10 +19,10 @@ const MAX_LISTED: usize = 100;
 
 /// Stands for the contents of one file, and for whether it is executable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Checksum(u32);
+pub struct Checksum(u32);
 
 impl Checksum {
-    pub(crate) fn new(mode: u32, contents: u64) -> Checksum {
+    pub fn new(mode: u32, contents: u64) -> Checksum {
         Checksum((contents ^ (contents >> 32)) as u32 ^ u32::from(mode & 0o100 != 0))
     }
 }
@@ -34,7 +34,7 @@ impl Display for Checksum {
 }
 
 /// Files by their paths relative to a named path.
-pub(crate) type Checksums = BTreeMap<PathBuf, Checksum>;
+pub type Checksums = BTreeMap<PathBuf, Checksum>;
 
 /// [`Checksums`] in their stored form, which is compact because every revision has one. An entry is
 /// `CHECKSUM SHARED REST`, where `SHARED` is the number of bytes that a name shares with the
@@ -95,14 +95,14 @@ impl IndexWriter {
 
 /// A named path whose files are not those of a revision.
 #[derive(Clone, Debug)]
-pub(crate) struct ChangedPath {
+pub struct ChangedPath {
     pub root: PathBuf,
     /// It is empty if the files cannot be read, or if release 0.5 has stored only their digest.
     pub files: Vec<ChangedFile>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ChangedFile {
+pub struct ChangedFile {
     /// The path relative to the named path.
     pub name: PathBuf,
     pub before: Option<Checksum>,
@@ -121,7 +121,7 @@ impl ChangedPath {
     }
 
     /// Returns a value that is the same for the same differences.
-    pub(crate) fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let describe =
             |file: &ChangedFile| format!("{} {:?}", file.name.display(), file.now).into_bytes();
         fnv1a(from_path(&self.root).bytes().chain(self.files.iter().flat_map(describe)))
@@ -129,7 +129,7 @@ impl ChangedPath {
 
     /// Returns whether the revision's own files are all there, so that the path only has additional
     /// ones.
-    pub(crate) fn has_only_new_files(&self) -> bool {
+    pub fn has_only_new_files(&self) -> bool {
         !self.files.is_empty() && self.files.iter().all(|file| file.before.is_none())
     }
 
@@ -147,7 +147,7 @@ impl ChangedPath {
 
     /// Returns the first few files in parentheses, after a space. It is empty if there are none to
     /// name.
-    pub(crate) fn details(&self) -> String {
+    pub fn details(&self) -> String {
         let all = self.files.iter().filter(|file| !file.name.as_os_str().is_empty());
         // Each subdirectory gets a place first, so that many uploads cannot hide one file of code.
         let mut tops = std::collections::HashSet::new();
@@ -166,13 +166,13 @@ impl ChangedPath {
 }
 
 /// Returns the paths in one line, each with its first few files.
-pub(crate) fn list_paths(paths: &[ChangedPath]) -> String {
+pub fn list_paths(paths: &[ChangedPath]) -> String {
     paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the error of a rollback to revision `number`, after a line for each file that differs.
 /// New files come last, so that many uploads cannot hide the code.
-pub(crate) fn describe_refused_rollback(tree: &str, number: u64, paths: &[ChangedPath]) -> String {
+pub fn describe_refused_rollback(tree: &str, number: u64, paths: &[ChangedPath]) -> String {
     let of_kind = |are_new| paths.iter().flat_map(move |path| path.lines(are_new));
     let mut lines: Vec<String> = of_kind(false).chain(of_kind(true)).collect();
     // One named path may contain another.

@@ -16,7 +16,7 @@ mod index;
 mod origin;
 #[cfg(test)]
 mod tests;
-mod walk;
+pub mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,25 +37,25 @@ use crate::util::input::hang;
 use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 use crate::util::values::encoding::{from_path, to_path};
-pub(crate) use digest::Digest;
+pub use digest::Digest;
 use digest::Hasher;
 #[cfg(feature = "full")]
-pub(crate) use digest::hash_contents;
+pub use digest::hash_contents;
 #[cfg(feature = "full")]
-pub(crate) use index::Checksum;
-pub(crate) use index::{ChangedPath, Checksums, describe_refused_rollback, list_paths};
+pub use index::Checksum;
+pub use index::{ChangedPath, Checksums, describe_refused_rollback, list_paths};
 use index::{Index, IndexWriter};
 use origin::Origin;
 #[cfg(feature = "full")]
-pub(crate) use walk::is_data;
-pub(crate) use walk::{Found, LeftOut, walk};
+pub use walk::is_data;
+pub use walk::{Found, LeftOut, walk};
 
 /// The directories in which woodward keeps its own state.
 static OWN_DIRECTORIES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// Leaves a daemon's run state and its state directory out of every named directory that this
 /// process reads.
-pub(crate) fn leave_out_own(run: &Path, history: Option<&Path>) {
+pub fn leave_out_own(run: &Path, history: Option<&Path>) {
     // The history is in `STATE/TREE/history`, and the state directory itself may be that of the
     // project.
     let state = history.and_then(|history| history.ancestors().nth(2));
@@ -68,7 +68,7 @@ pub(crate) fn leave_out_own(run: &Path, history: Option<&Path>) {
 
 /// Whether reading a tree also reads the files that its services name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Hashing {
+pub enum Hashing {
     /// Only the digests in a snapshot are used.
     #[default]
     Off,
@@ -81,7 +81,7 @@ pub(crate) enum Hashing {
 
 /// The named files of one tree, as they were when it was read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Recorded {
+pub struct Recorded {
     /// The state of each named path, by its encoded form.
     paths: BTreeMap<String, State>,
     left_out: BTreeSet<String>,
@@ -167,7 +167,7 @@ fn no_files() -> (u64, Index) {
 
 /// Returns whether a named path had any files when its `digest` was taken.
 #[cfg(feature = "full")]
-pub(crate) fn had_files(digest: u64) -> bool {
+pub fn had_files(digest: u64) -> bool {
     digest != Digest::EMPTY.0
 }
 
@@ -179,27 +179,27 @@ pub(super) struct Mention {
 
 impl Recorded {
     /// Returns each named path, in encoded form, with its digest.
-    pub(crate) fn digests(&self) -> BTreeMap<&str, Option<u64>> {
+    pub fn digests(&self) -> BTreeMap<&str, Option<u64>> {
         self.paths.iter().map(|(path, state)| (path.as_str(), state.digest)).collect_map()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
 
     /// Returns the paths that are not code, even if they are in a named directory.
-    pub(crate) fn left_out(&self) -> Vec<PathBuf> {
+    pub fn left_out(&self) -> Vec<PathBuf> {
         self.left_out.iter().map(|path| to_path(path)).collect()
     }
 
     /// Returns the files of a named path, if they are known.
-    pub(crate) fn files(&self, path: &Path) -> Option<Checksums> {
+    pub fn files(&self, path: &Path) -> Option<Checksums> {
         self.paths.get(&from_path(path))?.index.as_ref()?.decode()
     }
 
     /// Returns the named paths of the tree file `tree` whose files are different now. The paths in
     /// `data`, which a later revision has left out, do not count. It blocks on the file system.
-    pub(crate) fn changed(&self, tree: &Path, data: &[PathBuf]) -> Vec<ChangedPath> {
+    pub fn changed(&self, tree: &Path, data: &[PathBuf]) -> Vec<ChangedPath> {
         let mut hasher = Hasher::new(tree);
         let left_out = self.left_out();
         let compare = |(path, state): (&String, &State)| {
@@ -213,7 +213,7 @@ impl Recorded {
 
     /// Returns how the files at `root` differ from those in an `earlier` record, if both have their
     /// names.
-    pub(crate) fn changed_since(&self, earlier: &Recorded, root: &Path) -> Option<ChangedPath> {
+    pub fn changed_since(&self, earlier: &Recorded, root: &Path) -> Option<ChangedPath> {
         let mut changed =
             ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?);
         changed.files.retain(|file| !has_data_name(&file.name));
@@ -221,7 +221,7 @@ impl Recorded {
     }
 
     /// Returns the named paths whose files differ from those in an `earlier` record.
-    pub(crate) fn all_changed_since(&self, earlier: &Recorded) -> Vec<ChangedPath> {
+    pub fn all_changed_since(&self, earlier: &Recorded) -> Vec<ChangedPath> {
         let differing = self.paths.iter().filter(|(path, own)| {
             earlier.paths.get(*path).is_some_and(|it| it.digest != own.digest)
         });
@@ -231,21 +231,21 @@ impl Recorded {
 
     /// Returns whether files are recorded for a named path. A cold start records an output before
     /// its first build.
-    pub(crate) fn has_files(&self, root: &Path) -> bool {
+    pub fn has_files(&self, root: &Path) -> bool {
         let digest = self.paths.get(&from_path(root)).and_then(|state| state.digest);
         digest.is_some_and(|digest| digest != Digest::EMPTY.0)
     }
 
     /// Returns whether the links above `root` still have their recorded targets, if it is a named
     /// path. It blocks on the file system.
-    pub(crate) fn has_same_links(&self, root: &Path) -> Option<bool> {
+    pub fn has_same_links(&self, root: &Path) -> Option<bool> {
         let state = self.paths.get(&from_path(root))?;
         Some(!state.origin.has_other_links(&Origin::of(root)))
     }
 
     /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the
     /// file system.
-    pub(crate) fn has_moved(&self, root: &Path) -> bool {
+    pub fn has_moved(&self, root: &Path) -> bool {
         self.paths
             .get(&from_path(root))
             .is_some_and(|state| state.origin.differs(&Origin::of(root)))
@@ -253,26 +253,26 @@ impl Recorded {
 
     /// Returns the Git commit that was checked out when the files were read, if there was exactly
     /// one.
-    pub(crate) fn commit(&self) -> Option<String> {
+    pub fn commit(&self) -> Option<String> {
         let mut commits = self.paths.values().filter_map(|state| state.origin.commit());
         let first = commits.next()?;
         commits.all(|other| other == first).then(|| first.to_owned())
     }
 
     /// Returns whether a link or a commit identifies the release.
-    pub(crate) fn has_origin(&self) -> bool {
+    pub fn has_origin(&self) -> bool {
         self.paths.values().any(|state| state.origin.is_known())
     }
 
     /// Returns whether a path has another link or commit in the `other` record.
-    pub(crate) fn has_other_origin(&self, other: &Recorded) -> bool {
+    pub fn has_other_origin(&self, other: &Recorded) -> bool {
         self.paths.iter().any(|(path, own)| {
             other.paths.get(path).is_some_and(|it| it.origin.differs(&own.origin))
         })
     }
 
     /// Reads the paths again, except those in `kept`. It blocks on the file system.
-    pub(crate) fn refresh(&mut self, tree: &Path, kept: &[PathBuf]) {
+    pub fn refresh(&mut self, tree: &Path, kept: &[PathBuf]) {
         let left_out = Arc::new(LeftOut::new(self.left_out()));
         let mut hasher = Hasher::new(tree);
         for (path, state) in &mut self.paths {
@@ -290,7 +290,7 @@ impl Recorded {
 
     /// Returns a shell command that brings back the links and the commits of these paths, if any
     /// have changed. It blocks on the file system.
-    pub(crate) fn command_to_restore(&self, tree: &Path, paths: &[ChangedPath]) -> Option<String> {
+    pub fn command_to_restore(&self, tree: &Path, paths: &[ChangedPath]) -> Option<String> {
         let mut commands = Vec::new();
         for ChangedPath { root, .. } in paths {
             if let Some(state) = self.paths.get(&from_path(root))

@@ -20,7 +20,7 @@ use crate::util::sort::StableSort;
 const TEXT_SAMPLE: u64 = 4096;
 
 /// Returns whether a file is a database, a log or the like. It blocks on the file system.
-pub(crate) fn is_data(path: &Path) -> bool {
+pub fn is_data(path: &Path) -> bool {
     has_data_name(path) || has_db_name(path) && !is_plain_text(path)
 }
 
@@ -34,17 +34,17 @@ fn is_plain_text(path: &Path) -> bool {
 
 /// The paths that are not code, even if they are in a named directory.
 #[derive(Debug, Default)]
-pub(crate) struct LeftOut {
+pub struct LeftOut {
     /// The absolute paths, both as they are written and without symbolic links.
     pub paths: BTreeSet<PathBuf>,
     /// Whether archived logs and their manifests count as code, as they do in the digests of
     /// release 0.5.
-    pub counts_archives: bool,
+    pub(crate) counts_archives: bool,
 }
 
 impl LeftOut {
     /// Resolves the paths. It blocks on the file system.
-    pub(crate) fn new(paths: Vec<PathBuf>) -> LeftOut {
+    pub fn new(paths: Vec<PathBuf>) -> LeftOut {
         let resolve = |path: &PathBuf| {
             hang::within(path, hang::CHECK_TIMEOUT, |path| {
                 safe_path::resolve(path).map(|it| it.path())
@@ -74,7 +74,7 @@ impl LeftOut {
     not(feature = "full"),
     allow(dead_code, reason = "only a copy to another host needs directories")
 )]
-pub(crate) enum Found<'a> {
+pub enum Found<'a> {
     File(&'a Entry, &'a Metadata),
     Directory {
         about: &'a Metadata,
@@ -89,7 +89,7 @@ type Visit<'v> = &'v mut dyn FnMut(&Path, Found<'_>) -> io::Result<()>;
 
 /// Calls `visit` for `root` and everything below it, in the order of their paths relative to
 /// `root`. Returns whether `root` exists. It blocks on the file system.
-pub(crate) fn walk(root: &Path, left_out: &LeftOut, visit: Visit<'_>) -> io::Result<bool> {
+pub fn walk(root: &Path, left_out: &LeftOut, visit: Visit<'_>) -> io::Result<bool> {
     let entry = match safe_path::resolve(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         entry => entry?,

@@ -4,16 +4,16 @@
 use crate::util::values::quantities::Misread;
 
 /// The allowed form of `tcp`, for error messages.
-pub const TCP: &str =
+pub(crate) const TCP: &str =
     "\"host:port\", such as \"127.0.0.1:8080\", \"localhost:8080\", \"[::1]:8080\"";
 /// The allowed form of `http`, for error messages.
-pub const HTTP: &str = "\"http://host:port/path\", such as \"http://127.0.0.1:8080/health\"";
+pub(crate) const HTTP: &str = "\"http://host:port/path\", such as \"http://127.0.0.1:8080/health\"";
 /// The allowed form of `corbaloc`, for error messages.
-pub const CORBALOC: &str = "\"corbaloc::host:port/KEY\"";
+pub(crate) const CORBALOC: &str = "\"corbaloc::host:port/KEY\"";
 
 /// Normalizes a TCP address to `host:port`. A port on its own, or a wildcard such as `*:80`, means
 /// 127.0.0.1.
-pub fn tcp(text: &str) -> Result<String, Misread> {
+pub(crate) fn tcp(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     if let Some(address) = text.strip_prefix("tcp://") {
         return tcp(address.trim_end_matches('/'));
@@ -36,7 +36,7 @@ pub fn tcp(text: &str) -> Result<String, Misread> {
 }
 
 /// Normalizes a URL to the form `http://127.0.0.1:8080/health`. The port is optional.
-pub fn http(text: &str) -> Result<String, Misread> {
+pub(crate) fn http(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     let parts = |rest: &str| {
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -123,7 +123,7 @@ fn is_host(host: &str) -> bool {
 }
 
 /// Validates a CORBA address such as `corbaloc::127.0.0.1:3000/Manager`.
-pub fn corbaloc(text: &str) -> Result<String, Misread> {
+pub(crate) fn corbaloc(text: &str) -> Result<String, Misread> {
     let hosts = text
         .strip_prefix("corbaloc:")
         .and_then(|rest| rest.split_once('/'))

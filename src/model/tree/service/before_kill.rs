@@ -11,7 +11,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the hook of a service. The proxy process of a systemd unit has none, even if
 /// `[defaults]` sets one.
-pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
+pub(crate) fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
     let table = settings.table("before_kill")?;
     if settings.get("unit").is_some() {
         return None;
@@ -21,7 +21,7 @@ pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
 }
 
 /// Refuses a hook without a command. `own` is the service's table without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let lacks_command =
         settings.table("before_kill").is_some_and(|table| table.get("command").is_none());
     if let Some(entry) = own.entry("before_kill")

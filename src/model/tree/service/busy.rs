@@ -12,7 +12,7 @@ const DEFAULT_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// Returns the settings of a `busy` table that has this probe. An inherited table without a probe
 /// has no effect.
-pub fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
+pub(crate) fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
     let mut busy = Busy::new(probe?, table.duration("max").unwrap_or(DEFAULT_MAX));
     busy.every = table.duration("every").unwrap_or(busy.every);
     busy.timeout = table.duration("timeout").unwrap_or(busy.timeout);
@@ -22,7 +22,7 @@ pub fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
 }
 
 /// Checks the `busy` table of a service or task. `own` is its table without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let Some(table) = settings.table("busy") else { return };
     let has_probe = table.entries.iter().any(|entry| keys::is_probe(entry.key));
     if let Some(entry) = own.entry("busy")

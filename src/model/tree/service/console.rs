@@ -13,14 +13,14 @@ const TERM: &str = "xterm";
 const MAX_STOP_INPUT: usize = 1024;
 
 /// Returns the console of a service, if it has one.
-pub fn read(settings: &DecodedTable) -> Option<Box<Console>> {
+pub(crate) fn read(settings: &DecodedTable) -> Option<Box<Console>> {
     let stop_input = || settings.table("stop")?.text("input");
     settings.boolean("console").then(|| Box::new(Console { stop_input: stop_input() }))
 }
 
 /// Sets `TERM` for a service with a console, unless the tree file sets it. woodward's own value
 /// describes another terminal.
-pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
+pub(crate) fn set_term(settings: &DecodedTable, environment: &mut Environment) {
     if settings.boolean("console")
         && environment.source("TERM").is_none_or(|from| from == EnvSource::Inherited)
     {
@@ -30,7 +30,7 @@ pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
 
 /// Checks the keys that depend on a console or conflict with it. `own` is the service's table
 /// without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let mut refuse = |span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };

@@ -27,7 +27,7 @@ const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 /// Returns whether a service inherits the `container` of the defaults. A default without `image` or
 /// `rootfs` only completes the table of a service that has one. `own` is the service's table
 /// without inherited keys.
-pub fn inherits(default: &Value, own: &Table) -> bool {
+pub(crate) fn inherits(default: &Value, own: &Table) -> bool {
     let Some(default) = default.table() else { return true };
     let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));
     own.has("container") || (is_command && (default.has("image") || default.has("rootfs")))
@@ -35,7 +35,7 @@ pub fn inherits(default: &Value, own: &Table) -> bool {
 
 /// Returns the service's container and the environment of its runtime, or `None` if there is no
 /// complete `container` table. `own` is woodward's environment.
-pub fn read(
+pub(crate) fn read(
     settings: &DecodedTable,
     own: &BTreeMap<String, String>,
     environments: &mut Environments,
@@ -130,7 +130,7 @@ fn not_for_docker(settings: &DecodedTable) -> impl Iterator<Item = (ServiceKey, 
 
 /// Checks the keys of a service that runs in a container. `own` is the service's table without
 /// inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let (Some(table), Some(span)) = (settings.table("container"), settings.span("container"))
     else {
         return;
@@ -284,7 +284,7 @@ fn check_runtime_support(
 
 /// Rejects Docker containers in a failover group. A node that loses the group kills its processes,
 /// but a Docker container's processes belong to the Docker daemon.
-pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
+pub(crate) fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
     let Some(entry) = tree.entry("failover") else { return };
     let paths: Vec<String> = reader
         .workers
@@ -304,13 +304,13 @@ pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
 }
 
 /// Returns the warning about the source of a mount that does not exist.
-pub(crate) fn missing_source(source: &str) -> String {
+pub fn missing_source(source: &str) -> String {
     format!("{source} does not exist on this host")
 }
 
 /// Warns about what the container needs and this host lacks, and about a memory limit that is too
 /// low for the runtime.
-pub fn advise(
+pub(crate) fn advise(
     report: &mut Report,
     programs: &mut Programs,
     settings: &DecodedTable,

@@ -18,7 +18,7 @@ fn pairs(settings: &DecodedTable) -> &[(String, String)] {
 }
 
 /// Returns the names and source files of a service's credentials, sorted by name.
-pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
+pub(crate) fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
     let mut all: Vec<_> = pairs(settings)
         .iter()
         .map(|(name, source)| (name.clone(), encoding::to_path(source)))
@@ -29,7 +29,7 @@ pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
 
 /// Checks the key. If the service has credentials, also removes woodward's own
 /// `CREDENTIALS_DIRECTORY` from its environment.
-pub fn check(
+pub(crate) fn check(
     vars: &mut Variables,
     settings: &DecodedTable,
     environment: &mut Environment,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::environment_file;
 use super::environment_layers::{Contents, Layer};
-pub use super::environment_layers::{EnvSource, Environment};
+pub(crate) use super::environment_layers::{EnvSource, Environment};
 use crate::plan::step_environment::StepEnvironment;
 use crate::plan::{EnvironmentFile, Passes, WorkerPlan};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
@@ -37,7 +37,7 @@ use crate::util::values::{encoding, is_variable_name};
 
 /// Which of woodward's variables a service inherits.
 #[derive(Debug, Default, PartialEq)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// The value of `pass_environment`.
     pub passes: Passes,
     /// Whether the variables that describe the user of woodward are left out.
@@ -62,7 +62,7 @@ impl Selection {
 
 /// The `environment_file` and `environment` keys of one supervisor or service.
 #[derive(Clone, Debug, Default)]
-pub struct EnvironmentKeys {
+pub(crate) struct EnvironmentKeys {
     file: Option<Rc<Value>>,
     table: Option<Rc<Value>>,
     /// The result of `table`, if it is the same for all services that are read in this mode.
@@ -129,7 +129,7 @@ impl EnvironmentKeys {
 /// A cache of the environment files that were read, and of the last environment that was built.
 /// Consecutive services with equal environments share it.
 #[derive(Debug, Default)]
-pub struct Environments {
+pub(crate) struct Environments {
     /// Whether the service that is being read comes after an init step, which may create its
     /// files.
     pub(super) awaits_init_step: bool,
@@ -537,7 +537,7 @@ pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
 
 /// Returns the values of these variables that are to be masked. Short values, such as `true` or a
 /// port, would match unrelated text, so they are masked only if they have the name of a secret.
-pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
+pub fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     let parts = pairs.iter().flat_map(|(_, value)| in_value(value));
     let secrets = pairs.iter().filter(|(name, value)| {
         if !may_be_secret(name, value) {
@@ -551,7 +551,7 @@ pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
 
 /// Returns the texts to mask in excerpts of output for a variable that a service gets, from any
 /// source.
-pub(crate) fn secrets_in_variable(name: &str, value: &str) -> Vec<String> {
+pub fn secrets_in_variable(name: &str, value: &str) -> Vec<String> {
     // woodward sets these itself, and an excerpt needs the names of services, groups and nodes.
     let is_own = matches!(name, "WOODWARD_PATH" | "WOODWARD_NODE" | "SUPERVISOR_SERVER_URL");
     if is_own || is_secret_name(name) {
@@ -565,7 +565,7 @@ pub(crate) fn secrets_in_variable(name: &str, value: &str) -> Vec<String> {
 
 /// Returns the secrets in a variable that need not come from a file, so that only its name and its
 /// form count. `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
-pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {
+pub fn named_secrets(name: &str, value: &str) -> Vec<String> {
     let mut secrets = in_value(value);
     let is_public = || {
         is_path(name, value)

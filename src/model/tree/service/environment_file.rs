@@ -11,7 +11,7 @@ use crate::util::values::is_variable_name;
 
 /// The result of parsing an environment file.
 #[derive(Debug, Default, PartialEq)]
-pub struct Parsed {
+pub(crate) struct Parsed {
     /// The variables in order. A value of `None` means the value from woodward's own environment.
     pub pairs: Vec<(String, Option<String>)>,
     /// The errors on all lines.
@@ -49,7 +49,7 @@ const BARE_RETURN: &str = "a carriage return without a line feed ends the line, 
 const INNER_QUOTES: &str = "only the outer quotes are removed; systemd also removes the inner ones";
 
 /// Parses the text of an environment file.
-pub fn parse(text: &str) -> Parsed {
+pub(crate) fn parse(text: &str) -> Parsed {
     let mut parsed = Parsed::default();
     let mut converted = None;
     if let Some(at) = first_bare_return(text) {
@@ -84,12 +84,12 @@ pub(super) fn first_bare_return(text: &str) -> Option<usize> {
 
 /// Returns the values that the contents of an environment file assign, or `None` if they have
 /// errors.
-pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
+pub fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
     read_values(bytes).ok()
 }
 
 /// Like [`values_of`], but fails with the first error.
-pub(crate) fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+pub fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = crate::util::values::encoding::decode_with_zero_bytes(bytes)?;
     if text.contains('\0') {
         return super::environment::nul_separated(&text).map(BTreeMap::from_iter);

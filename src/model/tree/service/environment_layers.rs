@@ -13,7 +13,7 @@ use crate::util::sort::CollectMap;
 
 /// The source of an environment variable.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum EnvSource {
+pub(crate) enum EnvSource {
     /// The environment of woodward.
     Inherited,
     /// An `environment` table.
@@ -120,7 +120,7 @@ fn pairs(merged: &Merged<'_>) -> Pairs {
 
 /// The environment of one service.
 #[derive(Clone, Debug, Default)]
-pub struct Environment {
+pub(crate) struct Environment {
     /// The variables of woodward that the service receives. Consecutive services share them.
     inherited: Arc<BTreeMap<String, String>>,
     /// The files and tables that apply on top of the inherited variables, in order.

@@ -37,7 +37,13 @@ const KEYS: &[&str] = &[
 ];
 
 /// Checks the keys of an external child. `own` is its table without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str, mode: Mode) {
+pub(crate) fn check(
+    vars: &mut Variables,
+    own: &Table,
+    settings: &DecodedTable,
+    path: &str,
+    mode: Mode,
+) {
     let inner = |table: &str, key: &str| own.get(table).and_then(|value| value.table()?.entry(key));
     let kind = own.entry("kind").map_or(own.span, |entry| entry.value.span);
 
@@ -152,7 +158,7 @@ fn refuse_process_keys(vars: &mut Variables, own: &Table, path: &str) {
 }
 
 /// Reports the keys that only an external child may have.
-pub fn check_absent(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check_absent(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let service = settings.table("ready").and_then(|ready| ready.span("service"));
     let lost_timeout = own.entry("lost_timeout").map(|entry| entry.key_span);
     let device = settings.table("ready").and_then(|ready| ready.span("device"));
@@ -185,7 +191,7 @@ fn is_path(text: &str) -> bool {
 }
 
 /// Reduces the plan of a service to what an external child uses.
-pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
+pub(crate) fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     let external = External {
         provider: provider(settings),
         lost_timeout: settings.duration("lost_timeout"),
@@ -238,7 +244,7 @@ fn runs_commands(plan: &WorkerPlan) -> bool {
 
 /// Warns if a child that has inherited `harden` runs a command. Its own `harden` is an error
 /// already.
-pub fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) {
+pub(crate) fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) {
     if runs_commands(plan) && own.entry("harden").is_none() {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
         let message = format!(
@@ -252,7 +258,7 @@ pub fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) 
 }
 
 /// Turns the specification of a service into that of an external child.
-pub fn specification(child: spec::Child) -> spec::Child {
+pub(crate) fn specification(child: spec::Child) -> spec::Child {
     let spec::Kind::Worker(worker) = child.kind else { return child };
     let external = spec::Worker::external(worker.key, worker.ready.settle);
     spec::Child {

@@ -24,7 +24,7 @@ const RETRY_KEYS: [&str; 2] = ["restart", "limit"];
 
 /// What a tree is run as.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Role {
+pub(crate) enum Role {
     Ordinary,
     /// The tree is the reason why a container or a command runs.
     Init,
@@ -45,7 +45,7 @@ impl Role {
 }
 
 /// Returns whether a supervisor has a key that only matters if failures escalate to it.
-pub fn declares_escalation(settings: &DecodedTable) -> bool {
+pub(crate) fn declares_escalation(settings: &DecodedTable) -> bool {
     ["intensity", "period", "exhausted"].iter().any(|key| settings.get(key).is_some())
 }
 

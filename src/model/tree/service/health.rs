@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MISSES: u32 = 3;
 
 /// Returns a health check that repeats `probe` with the default settings.
-pub fn with_defaults(probe: Probe) -> Health {
+pub(crate) fn with_defaults(probe: Probe) -> Health {
     Health {
         check: Check::Probe(probe),
         every: EVERY,
@@ -50,7 +50,7 @@ pub fn with_defaults(probe: Probe) -> Health {
 
 /// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in
 /// `health`, and `at` resolves a path.
-pub fn read_health(
+pub(crate) fn read_health(
     settings: &DecodedTable,
     ready: Option<&Probe>,
     probe: Option<Probe>,
@@ -93,7 +93,7 @@ fn memory_mark(settings: &DecodedTable) -> Option<MemoryMark> {
 }
 
 /// Returns the options of a service's readiness probe and health check. `at` resolves a path.
-pub fn read_options(
+pub(crate) fn read_options(
     settings: &DecodedTable,
     ready: Option<&Probe>,
     health: Option<&Health>,
@@ -133,13 +133,13 @@ pub fn read_options(
 }
 
 /// Returns the stop timeout for an unhealthy service, if it overrides the service's `shutdown`.
-pub fn shutdown(settings: &DecodedTable) -> Option<Shutdown> {
+pub(crate) fn shutdown(settings: &DecodedTable) -> Option<Shutdown> {
     let written = settings.table("health")?.get("shutdown")?;
     Some(supervisor::shutdown(Some(written), Shutdown::Infinity))
 }
 
 /// Returns how the service reloads its configuration.
-pub fn reload(settings: &DecodedTable) -> Option<Reload> {
+pub(crate) fn reload(settings: &DecodedTable) -> Option<Reload> {
     let table = settings.table("reload")?;
     match table.get("signal") {
         Some(TypedValue::Signal(number)) => Some(Reload::Signal(*number)),
@@ -149,7 +149,7 @@ pub fn reload(settings: &DecodedTable) -> Option<Reload> {
 
 /// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes
 /// its inherited keys.
-pub fn check_health_table(
+pub(crate) fn check_health_table(
     vars: &mut Variables,
     written: &Table,
     settings: &DecodedTable,
@@ -185,7 +185,7 @@ pub fn check_health_table(
 }
 
 /// Checks that a `reload` table has exactly one of `signal` and `command`.
-pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) {
+pub(crate) fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) {
     match (written.entry("signal"), written.entry("command")) {
         (Some(_), Some(command)) => {
             vars.report
@@ -200,7 +200,7 @@ pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) 
 
 /// Checks `health` against the other keys of a service. `own` is the service's table without
 /// inherited keys.
-pub fn worker(
+pub(crate) fn worker(
     vars: &mut Variables,
     own: &Table,
     settings: &DecodedTable,

@@ -10,7 +10,7 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::Value;
 
 /// Decodes the value of `headers`. No message quotes a header's value.
-pub fn decode_headers(
+pub(crate) fn decode_headers(
     vars: &mut Variables,
     value: &Value,
     context: &Context<'_>,
@@ -61,7 +61,7 @@ pub fn decode_headers(
 
 /// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and
 /// against each other.
-pub fn check(vars: &mut Variables, table: &DecodedTable) {
+pub(crate) fn check(vars: &mut Variables, table: &DecodedTable) {
     if let (Some(name), Some(span)) = (table.text("operation"), table.span("operation"))
         && (name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
     {
@@ -83,7 +83,7 @@ pub fn check(vars: &mut Variables, table: &DecodedTable) {
 }
 
 /// Returns the options in a `ready` or `health` table. `at` resolves a path.
-pub fn read(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> HttpOptions {
+pub(crate) fn read(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> HttpOptions {
     HttpOptions {
         headers: match table.get("headers") {
             Some(TypedValue::Pairs(headers)) => headers.clone(),

@@ -51,7 +51,7 @@ const OWN_KEYS: &[&str] = &[
 
 /// Returns what a `mount` child inherits. The environment is left out, because its files may be on
 /// the disk. The default timeouts get the position `span`, which is that of the key.
-pub fn level(parent: &Level, span: Span) -> Level {
+pub(crate) fn level(parent: &Level, span: Span) -> Level {
     let mut defaults = Table::clone(&parent.defaults);
     defaults.entries.retain(|entry| INHERITED_KEYS.contains(&&*entry.key));
 
@@ -69,7 +69,7 @@ pub fn level(parent: &Level, span: Span) -> Level {
 
 /// Checks a child that has `mount`, and gives its plan the proxy and the unmount. `own` is its
 /// table without inherited keys.
-pub fn read(
+pub(crate) fn read(
     reader: &mut Reader,
     own: &Table,
     settings: &DecodedTable,

@@ -1,7 +1,7 @@
 //! Reads the resource limits of a service, and reports those that this host cannot enforce.
 
 use crate::plan::WorkerPlan;
-pub use crate::plan::resources::*;
+pub(crate) use crate::plan::resources::*;
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::util::diagnostic::Report;
 
@@ -26,7 +26,7 @@ impl Resources {
 }
 
 /// Reports each limit that this host cannot enforce, and what applies instead.
-pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+pub(crate) fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     if Resources::of(settings).is_none() {
         return;
     }

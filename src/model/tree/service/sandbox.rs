@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{getegid, geteuid};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
-pub use crate::plan::sandbox::*;
+pub(crate) use crate::plan::sandbox::*;
 use crate::plan::{Identity, WorkerPlan, accounts};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::util::diagnostic::Report;
@@ -54,7 +54,12 @@ impl Sandbox {
 
 /// Reports unknown capabilities, missing paths, and restrictions that woodward cannot apply on this
 /// host or as this user.
-pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, template: bool) {
+pub(crate) fn advise(
+    report: &mut Report,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+    template: bool,
+) {
     if let (Some(TypedValue::Strings(names)), Some(span)) =
         (settings.get("capabilities"), settings.span("capabilities"))
     {

@@ -27,7 +27,7 @@ const CONFLICTING_KEYS: &[&str] = &[
 ];
 
 /// Returns the schedule of a service. `own` is the service's table without inherited keys.
-pub fn read(
+pub(crate) fn read(
     vars: &mut Variables,
     own: &Table,
     settings: &DecodedTable,

@@ -7,7 +7,7 @@ use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 use crate::util::diagnostic::Report;
 
-pub fn read(settings: &DecodedTable) -> Scheduling {
+pub(crate) fn read(settings: &DecodedTable) -> Scheduling {
     let reset_on_fork = settings.boolean("cpu_scheduling_reset_on_fork");
     let policy = settings.keyword("cpu_scheduling_policy").or(reset_on_fork.then_some("other"));
     let cpu_priority = settings.integer::<u8>("cpu_scheduling_priority");
@@ -21,7 +21,7 @@ pub fn read(settings: &DecodedTable) -> Scheduling {
 
 /// Reports priorities that would have no effect. `own` is the service's table without inherited
 /// keys.
-pub fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
+pub(crate) fn check(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
     let Scheduling { cpu, io } = read(settings);
     let is_real_time = cpu.is_some_and(CpuScheduling::is_real_time);
     let has_io_priority = io.is_some_and(|io| io.priority.is_some());

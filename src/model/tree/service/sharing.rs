@@ -16,7 +16,7 @@ use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 
 /// A socket that a service listens on.
-pub struct Taken {
+pub(crate) struct Taken {
     /// The number of the `each` that has produced the service, or 0 if there is none.
     pub pool: u32,
     path: String,
@@ -160,7 +160,7 @@ fn reaches_port(probed: &str, listening: &str) -> bool {
 
 /// Reports sockets that use the same port or file without being shared, and instances that cannot
 /// share theirs.
-pub fn check(reader: &mut Reader) {
+pub(crate) fn check(reader: &mut Reader) {
     let taken = std::mem::take(&mut reader.sockets);
     let report = reader.report();
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::sharing::Taken;
-pub use crate::plan::sockets::*;
+pub(crate) use crate::plan::sockets::*;
 use crate::plan::{Probe, WorkerPlan};
 use crate::tree::expansion::expand::Reader;
 use crate::tree::expansion::variables::Mode;
@@ -13,12 +13,16 @@ use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 
 /// Returns whether any of the service's sockets is lazy, which makes the whole service lazy.
-pub fn is_lazy(settings: &DecodedTable) -> bool {
+pub(crate) fn is_lazy(settings: &DecodedTable) -> bool {
     settings.tables("listen").iter().any(|table| table.boolean("lazy"))
 }
 
 /// Returns the sockets of the service `id`. `at` resolves a path.
-pub fn listen(settings: &DecodedTable, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
+pub(crate) fn listen(
+    settings: &DecodedTable,
+    id: &str,
+    at: impl Fn(&str) -> PathBuf,
+) -> Vec<Listen> {
     let one = |table: &DecodedTable| {
         let address = table
             .text("stream")
@@ -39,7 +43,7 @@ pub fn listen(settings: &DecodedTable, id: &str, at: impl Fn(&str) -> PathBuf) -
 }
 
 /// Checks the keys of one element of `listen`.
-pub fn shape(report: &mut Report, written: &Table) {
+pub(crate) fn shape(report: &mut Report, written: &Table) {
     let kinds = ["stream", "datagram", "unix"];
     let mut found = written.entries.iter().filter(|entry| kinds.contains(&entry.key.as_str()));
     match (found.next(), found.next()) {
@@ -72,7 +76,7 @@ pub fn shape(report: &mut Report, written: &Table) {
 
 /// Checks `listen` against the other keys of a service, and records its addresses. `own` is the
 /// service's table without inherited keys.
-pub fn worker(
+pub(crate) fn worker(
     reader: &mut Reader,
     own: &Table,
     settings: &DecodedTable,

@@ -11,13 +11,13 @@ use crate::util::values::durations::show;
 
 /// Returns how long a service may take to exit after its stop command. A value from `[defaults]`
 /// applies only to the services that have such a command.
-pub fn read(settings: &DecodedTable) -> Option<Duration> {
+pub(crate) fn read(settings: &DecodedTable) -> Option<Duration> {
     let stop = settings.table("stop").filter(|stop| stop.get("command").is_some())?;
     stop.duration("wait").filter(|wait| !wait.is_zero())
 }
 
 /// Checks that the wait can take effect. `own` is the service's table without inherited keys.
-pub fn check(
+pub(crate) fn check(
     vars: &mut Variables,
     own: &Table,
     settings: &DecodedTable,

@@ -10,25 +10,25 @@ use crate::tree::keys::{self, Unit};
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 
-pub use crate::plan::container::OWN;
+pub(crate) use crate::plan::container::OWN;
 
 /// The subcommand of the proxy process.
 pub const VERB: &str = "attend";
 
 /// Returns the command of the proxy process for a unit.
-pub fn command(unit: &str) -> Vec<String> {
+pub(crate) fn command(unit: &str) -> Vec<String> {
     [OWN, VERB, unit].map(str::to_owned).to_vec()
 }
 
 /// Returns the cleanup command, which makes sure that the unit is stopped however its proxy process
 /// exited.
-pub fn end(unit: &str) -> Vec<String> {
+pub(crate) fn end(unit: &str) -> Vec<String> {
     [OWN, VERB, "--end", unit].map(str::to_owned).to_vec()
 }
 
 /// Checks the keys of a service that is a unit. `own` is the service's table without inherited
 /// keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+pub(crate) fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let Some(entry) = own.entry("unit") else { return };
     if let Some(command) = own.entry("command") {
         let message = format!("{path} has both `command` and `unit`");

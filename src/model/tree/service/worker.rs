@@ -43,7 +43,7 @@ use crate::util::diagnostic::source::Span;
 use crate::util::values::quantities;
 
 /// Plans a service. Returns its specification, and the names in its `after` with their positions.
-pub fn worker(
+pub(crate) fn worker(
     reader: &mut Reader,
     own: &Table,
     id: &str,
@@ -320,7 +320,11 @@ fn read_runbook(
 }
 
 /// Returns the names in a child's `after`, `optional_after` and `restart_with`.
-pub fn read_siblings(vars: &mut Variables, table: &Table, context: &Context<'_>) -> NamedSiblings {
+pub(crate) fn read_siblings(
+    vars: &mut Variables,
+    table: &Table,
+    context: &Context<'_>,
+) -> NamedSiblings {
     NamedSiblings {
         after: read_names(vars, table, "after", context),
         optional_after: read_names(vars, table, "optional_after", context),

@@ -96,7 +96,7 @@ impl DecodedTable {
     }
 
     /// Returns the value of a key if it is a keyword.
-    pub fn keyword(&self, key: &str) -> Option<&'static str> {
+    pub(crate) fn keyword(&self, key: &str) -> Option<&'static str> {
         match self.get(key)? {
             TypedValue::Word(word) => Some(word),
             _ => None,
@@ -104,7 +104,7 @@ impl DecodedTable {
     }
 
     /// Returns the value of a key if it is an integer that fits into `N`.
-    pub fn integer<N: TryFrom<i64>>(&self, key: &str) -> Option<N> {
+    pub(crate) fn integer<N: TryFrom<i64>>(&self, key: &str) -> Option<N> {
         match self.get(key)? {
             TypedValue::Integer(number) => N::try_from(*number).ok(),
             _ => None,
@@ -112,7 +112,7 @@ impl DecodedTable {
     }
 
     /// Returns whether a key is set to `true`.
-    pub fn boolean(&self, key: &str) -> bool {
+    pub(crate) fn boolean(&self, key: &str) -> bool {
         matches!(self.get(key), Some(TypedValue::Boolean(true)))
     }
 
@@ -141,7 +141,7 @@ impl DecodedTable {
     }
 
     /// Returns the tables in a key, or an empty slice if it is not set.
-    pub fn tables(&self, key: &str) -> &[DecodedTable] {
+    pub(crate) fn tables(&self, key: &str) -> &[DecodedTable] {
         match self.get(key) {
             Some(TypedValue::Tables(tables)) => tables,
             _ => &[],

@@ -38,7 +38,7 @@ pub struct Files {
 
 /// Overlays the file system, so that a tree can be read as it would be in another place. Paths are
 /// absolute.
-pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+pub trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
     /// Returns the contents of a file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Returns the entries of a directory.
@@ -80,7 +80,7 @@ enum Content {
 
 /// Adds a byte order mark to a stored file that 0.10 has read as UTF-16 although it had none. The
 /// snapshot keeps the original bytes, because they are compared with the file on the disk.
-pub(crate) fn mark_stored(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub fn mark_stored(bytes: &[u8]) -> Cow<'_, [u8]> {
     match bytes {
         [1..=255, 0, 1..=255, 0, ..] => Cow::Owned([&[0xff, 0xfe], bytes].concat()),
         [0, 1..=255, 0, 1..=255, ..] => Cow::Owned([&[0xfe, 0xff], bytes].concat()),
@@ -108,12 +108,12 @@ impl Files {
     }
 
     /// Puts an overlay in front of the disk.
-    pub(crate) fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
+    pub fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
         Files { overlay: Some(overlay), ..self }
     }
 
     /// Chooses whether the files that services name are read too.
-    pub(crate) fn hashing(self, hashing: Hashing) -> Files {
+    pub fn hashing(self, hashing: Hashing) -> Files {
         Files { hashing, ..self }
     }
 
@@ -131,11 +131,11 @@ impl Files {
     }
 
     /// Returns what is recorded about the files that the services of a tree file name.
-    pub(crate) fn named(&self, tree: &Path) -> Recorded {
+    pub fn named(&self, tree: &Path) -> Recorded {
         self.lock().named(tree)
     }
 
-    pub(crate) fn record_named(&self, tree: &Path, recorded: Recorded) {
+    pub fn record_named(&self, tree: &Path, recorded: Recorded) {
         self.lock().set_named(tree, recorded);
     }
 
@@ -151,7 +151,7 @@ impl Files {
 
     /// Like [`Files::seen`], but without the parts of an earlier snapshot that have not been read
     /// again.
-    pub(crate) fn used(&self) -> Seen {
+    pub fn used(&self) -> Seen {
         let mut seen = self.seen();
         let used = self.used.locked();
         seen.retain(&|path| used.contains(path));
@@ -164,7 +164,7 @@ impl Files {
     }
 
     /// Returns the names of the environment variables that the files have referred to so far.
-    pub(crate) fn variables(&self) -> BTreeSet<String> {
+    pub fn variables(&self) -> BTreeSet<String> {
         self.variables.locked().clone()
     }
 
@@ -181,7 +181,7 @@ impl Files {
     }
 
     /// Like [`Files::read`], for a file that may be in a directory of a service.
-    pub(crate) fn read_untrusted(&self, path: &Path) -> io::Result<Vec<u8>> {
+    pub fn read_untrusted(&self, path: &Path) -> io::Result<Vec<u8>> {
         if self.snapshot_only {
             return self
                 .read(path)
@@ -219,7 +219,7 @@ impl Files {
     }
 
     /// Returns whether [`Files::missing_mount`] has found one, so that a later reading may succeed.
-    pub(crate) fn lacks_mount(&self) -> bool {
+    pub fn lacks_mount(&self) -> bool {
         !self.lock().unmounted.is_empty()
     }
 
@@ -323,7 +323,7 @@ impl Files {
     }
 
     /// Returns `path` with its symbolic links resolved, or unchanged if the file does not exist.
-    pub fn itself(&self, path: &Path) -> PathBuf {
+    pub(crate) fn itself(&self, path: &Path) -> PathBuf {
         let key = self.key(path);
         if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
@@ -337,7 +337,7 @@ impl Files {
     }
 
     /// Returns whether the file is readable by every user on this host.
-    pub fn is_open_to_all(&self, path: &Path) -> bool {
+    pub(crate) fn is_open_to_all(&self, path: &Path) -> bool {
         !self.snapshot_only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
     }
 
@@ -361,11 +361,11 @@ impl Seen {
     }
 
     /// Returns what is recorded about the files that the services of a tree file name.
-    pub(crate) fn named(&self, tree: &Path) -> Recorded {
+    pub fn named(&self, tree: &Path) -> Recorded {
         self.named.get(&from_path(&absolute(tree))).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn set_named(&mut self, tree: &Path, recorded: Recorded) {
+    pub fn set_named(&mut self, tree: &Path, recorded: Recorded) {
         let key = from_path(&absolute(tree));
         if recorded.is_empty() {
             self.named.remove(&key);
@@ -375,13 +375,13 @@ impl Seen {
     }
 
     /// Returns every path about which the snapshot has an entry.
-    pub(crate) fn paths(&self) -> BTreeSet<String> {
+    pub fn paths(&self) -> BTreeSet<String> {
         let files = self.files.keys().chain(self.refusals.keys()).chain(self.unmounted.keys());
         files.chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
     }
 
     /// Returns the path and contents of each file.
-    pub(crate) fn contents(&self) -> impl Iterator<Item = (&str, &[u8])> {
+    pub fn contents(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.files.iter().map(|(path, content)| match content {
             Content::Text(text) => (path.as_str(), text.as_bytes()),
             Content::Bytes(bytes) => (path.as_str(), bytes.as_slice()),
@@ -389,7 +389,7 @@ impl Seen {
     }
 
     /// Drops the entries about the paths that `is_needed` rejects.
-    pub(crate) fn retain(&mut self, is_needed: &dyn Fn(&str) -> bool) {
+    pub fn retain(&mut self, is_needed: &dyn Fn(&str) -> bool) {
         self.files.retain(|path, _| is_needed(path));
         self.layers.retain(|path, _| is_needed(path));
         self.links.retain(|path, _| is_needed(path));
@@ -401,7 +401,7 @@ impl Seen {
 
 /// Returns the path of the file in which `apply -H` lists the layers that it has copied for a tree
 /// file.
-pub(crate) fn list_of_copied_layers(file: &Path) -> PathBuf {
+pub fn list_of_copied_layers(file: &Path) -> PathBuf {
     file.with_file_name(format!(".{}.copied", file.file_name().unwrap_or_default().display()))
 }
 

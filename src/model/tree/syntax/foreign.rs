@@ -49,9 +49,9 @@ pub(super) fn convert(request: &Request<'_>) -> Option<Result<Converted, Vec<Str
 
 /// The file of another tool.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Foreign {
+pub struct Foreign {
     /// What the file is, such as `a Procfile`.
-    pub(crate) what: &'static str,
+    pub what: &'static str,
     pub(super) format: Format,
 }
 
@@ -63,7 +63,7 @@ fn is_supervisord_section(line: &str) -> bool {
 
 impl Foreign {
     /// Returns the tool that a file belongs to, unless the file may be a tree.
-    pub(crate) fn of(path: &Path, text: &str) -> Option<Foreign> {
+    pub fn of(path: &Path, text: &str) -> Option<Foreign> {
         let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
         let (what, format) = match path.extension().and_then(|ending| ending.to_str()) {
             Some("toml") => return None,
@@ -82,7 +82,7 @@ impl Foreign {
     }
 
     /// Returns the command that converts the file at `path`.
-    pub(crate) fn import_command(self, path: &Path) -> String {
+    pub fn import_command(self, path: &Path) -> String {
         let path = path.to_string_lossy();
         let command = match self.format {
             Format::Procfile => "procfile",

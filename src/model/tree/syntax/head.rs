@@ -40,22 +40,22 @@ fn target_in(file: &Path, text: &str) -> Option<PathBuf> {
 }
 
 /// Returns the file that a pointer file names. Any other file is returned as it is.
-pub(crate) fn follow_pointer(file: &Path) -> PathBuf {
+pub fn follow_pointer(file: &Path) -> PathBuf {
     read_text(file).and_then(|text| target_in(file, &text)).unwrap_or_else(|| file.to_owned())
 }
 
 /// The first line of a pointer file that only its own running unit still needs.
-pub(crate) const DISABLED: &str =
+pub const DISABLED: &str =
     "# Disabled by woodward disable. The trees directory does not start this file.\n";
 
 /// Returns whether a file in the `trees` directory has been marked as disabled.
-pub(crate) fn is_disabled(file: &Path) -> bool {
+pub fn is_disabled(file: &Path) -> bool {
     input::peek(file, DISABLED.len()).is_some_and(|start| start == DISABLED.as_bytes())
 }
 
 /// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if
 /// a layer may replace it.
-pub(crate) fn tree_id(file: &Path, options: &Options) -> Option<String> {
+pub fn tree_id(file: &Path, options: &Options) -> Option<String> {
     let planned = || Some(tree::load(file, options).ok()?.0.tree.id.to_string());
     if options.files.layers(&follow_pointer(file)).is_empty() {
         literal_tree_id(file).or_else(planned)
@@ -65,13 +65,13 @@ pub(crate) fn tree_id(file: &Path, options: &Options) -> Option<String> {
 }
 
 /// Returns the name by which to report the tree in a file whose ID cannot be read.
-pub(crate) fn name_of(file: &Path) -> String {
+pub fn name_of(file: &Path) -> String {
     super::write::id(&file.file_stem().unwrap_or_default().to_string_lossy())
 }
 
 /// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the
 /// file are ignored, so that a tree started from an earlier version of it can still be found.
-pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
+pub fn literal_tree_id(file: &Path) -> Option<String> {
     let mut text = read_text(file)?;
     if let Some(target) = target_in(file, &text) {
         text = read_text(&target)?;
@@ -86,7 +86,7 @@ pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
     id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
 }
 
-pub(crate) fn is_id(text: &str) -> bool {
+pub fn is_id(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
     !text.is_empty() && text.chars().all(plain) && !text.starts_with('.')
 }

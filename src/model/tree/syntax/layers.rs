@@ -24,7 +24,7 @@ use crate::util::values::encoding;
 
 /// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position
 /// that refers to the file.
-pub fn read_file(
+pub(crate) fn read_file(
     vars: &mut Variables,
     path: &Path,
     scope: usize,
@@ -154,7 +154,7 @@ fn convert(
 }
 
 /// Reads a tree file with its layers. At the root, it follows a pointer file.
-pub fn read_tree(
+pub(crate) fn read_tree(
     vars: &mut Variables,
     path: &Path,
     scope: usize,
@@ -214,7 +214,7 @@ fn drop_removed_groups(layer: &mut Table, base: &Table, removed: &RemovedGroups)
 }
 
 /// Merges `over` into `base`. The values of `over` take precedence.
-pub fn merge(base: &mut Table, over: Table) {
+pub(crate) fn merge(base: &mut Table, over: Table) {
     let mut children = over.overlays;
     // A search is faster than an index for the few keys of most tables.
     let positions = (over.entries.len() > 32).then(|| base.positions());
@@ -244,7 +244,7 @@ pub fn merge(base: &mut Table, over: Table) {
 
 /// Returns the entries of a service after its own table has been merged into the `defaults`. Only
 /// the keys that both have are copied.
-pub fn inherit<'t>(
+pub(crate) fn inherit<'t>(
     defaults: impl Iterator<Item = &'t TableEntry>,
     own: &'t Table,
 ) -> Vec<Cow<'t, TableEntry>> {

@@ -17,7 +17,7 @@ use crate::util::input::limits::{CHILDREN, ERRORS, Exceeded, LISTED_PATHS};
 const MAX_KEYS: usize = 100_000;
 
 /// The place in a file at which a limit is exceeded.
-pub struct Excess {
+pub(crate) struct Excess {
     pub range: Range<usize>,
     pub exceeded: Exceeded,
     /// What is wrong, if the name of the limit does not say that.
@@ -26,7 +26,7 @@ pub struct Excess {
 
 /// Returns the first excess in a tree file. `is_whole` means that no other file is merged over this
 /// one, which could combine its children or remove some.
-pub fn find(text: &str, is_whole: bool) -> Option<Excess> {
+pub(crate) fn find(text: &str, is_whole: bool) -> Option<Excess> {
     let mut lexer = Source::new(text).lex();
     let mut has_fixed_keys = true;
     let mut keys_in_table = 0;

@@ -17,7 +17,7 @@ use crate::util::values::encoding;
 
 /// A TOML value and its position.
 #[derive(Clone, Debug)]
-pub struct Value {
+pub(crate) struct Value {
     /// The position of the value in its file.
     pub span: Span,
     /// The value itself.
@@ -26,7 +26,7 @@ pub struct Value {
 
 /// The contents of a TOML value.
 #[derive(Clone, Debug)]
-pub enum Data {
+pub(crate) enum Data {
     /// A string, with its variables not yet substituted.
     Text(String),
     /// An integer.
@@ -45,7 +45,7 @@ pub enum Data {
 
 /// A table.
 #[derive(Clone, Debug)]
-pub struct Table {
+pub(crate) struct Table {
     /// The position of the table's header, or of the whole table if it is inline.
     pub span: Span,
     /// The entries, in the order in which they are written.
@@ -57,7 +57,7 @@ pub struct Table {
 
 /// A key and its value.
 #[derive(Clone, Debug)]
-pub struct TableEntry {
+pub(crate) struct TableEntry {
     /// The name of the key.
     pub key: String,
     /// The position of the key.
@@ -193,7 +193,7 @@ impl Value {
 const MAX_EXPLAINED: usize = 50;
 
 /// Parses a source file. Reports its syntax errors, and returns everything that could be parsed.
-pub fn parse(report: &mut Report, file: FileId) -> Table {
+pub(crate) fn parse(report: &mut Report, file: FileId) -> Table {
     let text = report.sources.file(file).text.clone();
     let (table, errors) = DeTable::parse_recoverable(&text);
     for error in errors {

@@ -25,7 +25,7 @@ pub struct WrittenKey {
 
 /// A key of a child that is not known to work in native units.
 #[cfg(feature = "full")]
-pub(crate) struct UnprovedKey {
+pub struct UnprovedKey {
     pub path: String,
     /// The name of the key, with its value if other values are known to work.
     pub key: String,
@@ -35,7 +35,7 @@ pub(crate) struct UnprovedKey {
 
 /// A key that a child sets or inherits, and what becomes of it in plain units.
 #[cfg(feature = "full")]
-pub(crate) struct ExportedKey {
+pub struct ExportedKey {
     pub name: String,
     pub plain: keys::Plain,
     /// Whether the value asks for nothing beyond the default.
@@ -48,7 +48,7 @@ const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 /// The keys of all children of a tree. They are formatted on demand, because an apply shows only
 /// the few that change.
 #[derive(Default)]
-pub(crate) struct TreeKeys {
+pub struct TreeKeys {
     pub(in crate::tree) children: Vec<ChildKeys>,
     pub(in crate::tree) sources: Sources,
     /// The secrets that are masked in values.
@@ -58,28 +58,28 @@ pub(crate) struct TreeKeys {
 impl TreeKeys {
     /// Returns the paths of all services and supervisors.
     #[cfg(feature = "full")]
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> + Clone {
+    pub fn paths(&self) -> impl Iterator<Item = &str> + Clone {
         self.children.iter().map(|child| child.path.as_str())
     }
 
     /// Returns the keys of each service and supervisor, by path.
-    pub(crate) fn by_path(&self) -> HashMap<&str, &ChildKeys> {
+    pub fn by_path(&self) -> HashMap<&str, &ChildKeys> {
         self.children.iter().map(|child| (child.path.as_str(), child)).collect()
     }
 
     /// Returns the keys that are not known to work in native units.
     #[cfg(feature = "full")]
-    pub(crate) fn unproved(&self) -> Vec<UnprovedKey> {
+    pub fn unproved(&self) -> Vec<UnprovedKey> {
         self.children.iter().flat_map(ChildKeys::unproved).collect()
     }
 
     /// Returns whether equal values look the same in both trees.
-    pub(crate) fn masks_like(&self, other: &TreeKeys) -> bool {
+    pub fn masks_like(&self, other: &TreeKeys) -> bool {
         self.secrets == other.secrets
     }
 
     /// Formats the keys of one child of this tree.
-    pub(crate) fn written(&self, child: &ChildKeys) -> Vec<WrittenKey> {
+    pub fn written(&self, child: &ChildKeys) -> Vec<WrittenKey> {
         let mut written = child.written(&self.sources);
         hide_secrets(&mut written, &self.secrets);
         written
@@ -95,7 +95,7 @@ pub(in crate::tree) fn hide_secrets(written: &mut [WrittenKey], secrets: &[Strin
 }
 
 /// The keys of one service or supervisor, after inheritance and variable substitution.
-pub(crate) struct ChildKeys {
+pub struct ChildKeys {
     path: String,
     settings: DecodedTable,
     /// The keys that the child can have, which tell a service from a template and from a
@@ -191,7 +191,7 @@ impl ChildKeys {
     /// Returns the keys that are set. Those inside a table are listed if they have an entry of
     /// their own.
     #[cfg(feature = "full")]
-    pub(crate) fn exported(&self) -> Vec<ExportedKey> {
+    pub fn exported(&self) -> Vec<ExportedKey> {
         let is_default = |key: &Key, value: &TypedValue| {
             let text = value.to_string();
             text == default_text(key, false)
@@ -231,7 +231,7 @@ impl ChildKeys {
     }
 
     /// Returns whether both have the same keys and values, wherever those are written.
-    pub(crate) fn has_same_values(&self, other: &ChildKeys) -> bool {
+    pub fn has_same_values(&self, other: &ChildKeys) -> bool {
         let has_same_variables = || {
             let [own, others] =
                 [self, other].map(|keys| keys.variables().map(|(name, value, _)| (name, value)));

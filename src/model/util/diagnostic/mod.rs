@@ -1,7 +1,7 @@
 //! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined
 //! excerpt and a hint. A [`Report`] collects the diagnostics of one reading.
 
-pub(crate) mod source;
+pub mod source;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -21,7 +21,7 @@ const MAX_COMPARISONS: usize = 1_000_000;
 
 /// Returns the message of a TOML syntax error, with the parser's recursion limit named like
 /// woodward's own limits.
-pub(crate) fn toml_message(error: &toml::de::Error) -> String {
+pub fn toml_message(error: &toml::de::Error) -> String {
     match error.message() {
         message if message.contains("recurs") => Exceeded(limits::TOML_NESTING).to_string(),
         message => message.to_owned(),
@@ -60,30 +60,31 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    pub(crate) fn new(severity: Severity, message: String) -> Diagnostic {
+    #[doc(hidden)]
+    pub fn new(severity: Severity, message: String) -> Diagnostic {
         Diagnostic { severity, message, place: None, excerpt: None, hint: None, allowed: None }
     }
 
-    pub(crate) fn with_place(
-        self,
-        place: Option<Place>,
-        excerpt: Option<(String, u32)>,
-    ) -> Diagnostic {
+    #[doc(hidden)]
+    pub fn with_place(self, place: Option<Place>, excerpt: Option<(String, u32)>) -> Diagnostic {
         Diagnostic { place, excerpt, ..self }
     }
 
     /// Sets the hint.
-    pub(crate) fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
+    #[doc(hidden)]
+    pub fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
         self.hint = Some(hint.into());
         self
     }
 
-    pub(crate) fn with_hint(self, hint: String) -> Diagnostic {
+    #[doc(hidden)]
+    pub fn with_hint(self, hint: String) -> Diagnostic {
         Diagnostic { hint: Some(hint), ..self }
     }
 
     /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
-    pub(crate) fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
+    #[doc(hidden)]
+    pub fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
         if hint.is_some() {
             self.hint = hint;
         }
@@ -91,7 +92,8 @@ impl Diagnostic {
     }
 
     /// Sets the list of allowed values.
-    pub(crate) fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
+    #[doc(hidden)]
+    pub fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
         self.allowed = Some(allowed.into());
         self
     }
@@ -113,7 +115,8 @@ impl Diagnostic {
     }
 
     /// Returns the hint with its secrets masked.
-    pub(crate) fn shown_hint(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn shown_hint(&self) -> Option<String> {
         let hint = crate::util::secrets::hide(&[], self.hint.as_deref()?);
         let (Some(place), Some((line, width))) = (&self.place, &self.excerpt) else {
             return Some(hint);
@@ -219,7 +222,7 @@ pub struct Report {
     /// The files that the positions refer to.
     pub sources: Sources,
     /// Whether the tree is being checked rather than run. See [`Report::error_if_strict`].
-    pub strict: bool,
+    pub(crate) strict: bool,
     /// A file that was converted, and the origin of each of its lines.
     pub(crate) origins: Option<(FileId, Vec<Origin>)>,
     diagnostics: Vec<(Option<Span>, Diagnostic)>,
@@ -240,7 +243,11 @@ impl Report {
 
     /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a
     /// warning when services may be running from that tree.
-    pub fn error_if_strict(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+    pub(crate) fn error_if_strict(
+        &mut self,
+        span: Span,
+        message: impl Into<String>,
+    ) -> &mut Diagnostic {
         let severity = if self.strict { Severity::Error } else { Severity::Warning };
         self.add(severity, Some(span), message.into())
     }
@@ -251,7 +258,11 @@ impl Report {
     }
 
     /// Reports a problem that exists only on this host. See [`Severity::Host`].
-    pub fn host_problem(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+    pub(crate) fn host_problem(
+        &mut self,
+        span: Span,
+        message: impl Into<String>,
+    ) -> &mut Diagnostic {
         self.add(Severity::Host, Some(span), message.into())
     }
 

@@ -7,7 +7,7 @@ use crate::util::values::fnv1a;
 
 /// Identifies a file in [`Sources`]. A file that is included twice gets two IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FileId(pub u32);
+pub struct FileId(pub(crate) u32);
 
 /// A byte range in a source file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +36,7 @@ pub struct Source {
 /// Maps paths for a tree that is read from one directory but will run from another. The files next
 /// to the tree move with it.
 #[derive(Clone, Debug)]
-pub struct Relocation {
+pub(crate) struct Relocation {
     from: PathBuf,
     to: PathBuf,
 }
@@ -109,7 +109,8 @@ pub struct Place {
 }
 
 impl Place {
-    pub(crate) fn new(file: String, line: u32, column: u32) -> Place {
+    #[doc(hidden)]
+    pub fn new(file: String, line: u32, column: u32) -> Place {
         Place { file, line, column }
     }
 }
@@ -117,7 +118,7 @@ impl Place {
 impl Sources {
     /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash
     /// on every host.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         fnv1a(self.files.iter().flat_map(|file| file.text.bytes().chain([0])))
     }
 
@@ -142,7 +143,7 @@ impl Sources {
     }
 
     /// Returns the text of a span, or an empty string if the span is not a valid range of its file.
-    pub fn text(&self, span: Span) -> &str {
+    pub(crate) fn text(&self, span: Span) -> &str {
         self.file(span.file).text.get(span.start as usize..span.end as usize).unwrap_or("")
     }
 
@@ -175,7 +176,7 @@ impl Sources {
 
     /// Returns the line in which a span starts, and the number of characters of that line that the
     /// span covers (at least 1).
-    pub fn line(&self, span: Span) -> (String, u32) {
+    pub(crate) fn line(&self, span: Span) -> (String, u32) {
         let text = &self.file(span.file).text;
         let start = floor_char_boundary(text, span.start as usize);
         let line_start = text[..start].rfind('\n').map_or(0, |at| at + 1);

@@ -27,7 +27,7 @@ use super::READ_TIMEOUT;
 use crate::util::sync::Locked;
 
 /// How long a check that can only produce a warning waits for a file system.
-pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the event loop waits for a background call. Calls on a healthy file system thus finish
 /// in the order given.
 const GRACE: Duration = Duration::from_millis(50);
@@ -84,7 +84,7 @@ fn last_cached(path: &Path) -> Option<(FileStat, Option<&Path>)> {
 }
 
 /// Returns whether a file is on a device, without asking a file server for the file's attributes.
-pub(crate) fn is_on_device(path: &Path, device: libc::dev_t) -> bool {
+pub fn is_on_device(path: &Path, device: libc::dev_t) -> bool {
     fstatat(AT_FDCWD, path, DONT_SYNC).is_ok_and(|stat| stat.st_dev == device)
 }
 
@@ -94,7 +94,7 @@ fn is_essential(device: libc::dev_t) -> bool {
 
 /// Returns whether `path` certainly is, or would be created, on a file system that is used
 /// directly.
-pub(crate) fn is_safe(path: &Path) -> bool {
+pub fn is_safe(path: &Path) -> bool {
     let Some((_, next)) = last_cached(path).filter(|(stat, _)| is_essential(stat.st_dev)) else {
         return false;
     };
@@ -120,25 +120,25 @@ fn blocker(path: &Path) -> Blocker {
 }
 
 /// Returns the file system that `path` leads to, as far as that is known without blocking.
-pub(crate) fn cached_device(path: &Path) -> Option<libc::dev_t> {
+pub fn cached_device(path: &Path) -> Option<libc::dev_t> {
     last_cached(path).map(|(stat, _)| stat.st_dev)
 }
 
 /// Returns the attributes of a file if that is possible without blocking, and otherwise
 /// [`ErrorKind::WouldBlock`].
-pub(crate) fn cached_stat(path: &Path) -> io::Result<FileStat> {
+pub fn cached_stat(path: &Path) -> io::Result<FileStat> {
     lookup(path, true).unwrap_or_else(|| {
         if is_safe(path) { blocking_stat(path) } else { Err(ErrorKind::WouldBlock.into()) }
     })
 }
 
 /// Returns the attributes of a file, however long that takes.
-pub(crate) fn blocking_stat(path: &Path) -> io::Result<FileStat> {
+pub fn blocking_stat(path: &Path) -> io::Result<FileStat> {
     Ok(nix::sys::stat::stat(path)?)
 }
 
 /// Returns the attributes of a file, or [`ErrorKind::TimedOut`] after [`CHECK_TIMEOUT`].
-pub(crate) fn stat(path: &Path) -> io::Result<FileStat> {
+pub fn stat(path: &Path) -> io::Result<FileStat> {
     lookup(path, true).unwrap_or_else(|| within(path, CHECK_TIMEOUT, blocking_stat))
 }
 
@@ -155,17 +155,17 @@ pub(crate) fn read_link(path: &Path) -> io::Result<PathBuf> {
 
 /// Returns whether an error of [`cached_stat`] or [`stat`] means that the file system has not
 /// answered.
-pub(crate) fn is_unanswered(error: &io::Error) -> bool {
+pub fn is_unanswered(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
 /// Returns whether these are the attributes of a directory.
-pub(crate) fn is_directory(stat: &FileStat) -> bool {
+pub fn is_directory(stat: &FileStat) -> bool {
     stat.st_mode & libc::S_IFMT == libc::S_IFDIR
 }
 
 /// Returns the error for a call that was given up.
-pub(crate) fn timed_out() -> io::Error {
+pub fn timed_out() -> io::Error {
     io::Error::new(ErrorKind::TimedOut, "the file system does not respond")
 }
 
@@ -181,7 +181,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
 /// Makes a call for `path`, and gives up after `timeout`. While one call on a file system has been
 /// stuck for that long, further calls on it fail at once, so a thousand paths on one hung mount
 /// cost one timeout and one thread.
-pub(crate) fn within<T: Send + 'static>(
+pub fn within<T: Send + 'static>(
     path: &Path,
     timeout: Duration,
     call: impl Fn(&Path) -> io::Result<T> + Clone + Send + 'static,
@@ -291,7 +291,7 @@ impl Drop for Overdue {
 /// Calls with the same `purpose` and `paths` run one after the other, so retrying a hung call needs
 /// no further thread. Once a path leads to another file system, for example after `umount -l`, new
 /// calls no longer wait for the hung one.
-pub(crate) async fn in_background<T: Send + 'static>(
+pub async fn in_background<T: Send + 'static>(
     purpose: &str,
     paths: &[&Path],
     call: impl Fn() -> T + Clone + Send + 'static,
@@ -324,13 +324,11 @@ pub(crate) async fn in_background<T: Send + 'static>(
 }
 
 /// A future that [`try_now`] has started.
-pub(crate) type Unfinished<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type Unfinished<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Returns the output of a future if it is ready at once, and otherwise the future, to be awaited
 /// in a task.
-pub(crate) fn try_now<T>(
-    future: impl Future<Output = T> + Send + 'static,
-) -> Result<T, Unfinished<T>> {
+pub fn try_now<T>(future: impl Future<Output = T> + Send + 'static) -> Result<T, Unfinished<T>> {
     let mut future: Unfinished<T> = Box::pin(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => Ok(value),
@@ -339,7 +337,7 @@ pub(crate) fn try_now<T>(
 }
 
 /// A task that is aborted when this value is dropped.
-pub(crate) struct Task(pub tokio::task::AbortHandle);
+pub struct Task(pub tokio::task::AbortHandle);
 
 impl Drop for Task {
     fn drop(&mut self) {

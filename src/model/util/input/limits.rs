@@ -8,7 +8,7 @@ use std::io;
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
     /// The name in error messages and in the manual.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The largest value that is accepted.
     pub max: usize,
     counts_bytes: bool,
@@ -18,13 +18,13 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
 /// One configuration file of any format.
-pub(crate) const FILE_SIZE: Limit = Limit::bytes("file size", 16 * MIB);
+pub const FILE_SIZE: Limit = Limit::bytes("file size", 16 * MIB);
 /// All files that are read for one tree or one import.
-pub(crate) const TOTAL_FILE_SIZE: Limit = Limit::bytes("total file size", 128 * MIB);
+pub const TOTAL_FILE_SIZE: Limit = Limit::bytes("total file size", 128 * MIB);
 /// Services and supervisors in one tree, at all levels together.
 pub(crate) const CHILDREN: Limit = Limit::count("children", 100_000);
 /// Supervisors in supervisors, variables in variables, and the like. The readers are recursive.
-pub(crate) const NESTING: Limit = Limit::count("nesting", 100);
+pub const NESTING: Limit = Limit::count("nesting", 100);
 /// The `toml` crate enforces this limit.
 pub(crate) const TOML_NESTING: Limit = Limit::count("TOML nesting", 80);
 /// The parser needs some hundred bytes for each element of a list, so the commas are counted before
@@ -34,7 +34,7 @@ pub(crate) const TOML_COMMAS: Limit = Limit::count("TOML commas", 4_000_000);
 pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
 /// Everything that `each`, `include`, variables and their equivalents in other formats produce for
 /// one tree.
-pub(crate) const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
+pub const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
 /// The values that the services of one tree take from `defaults` and environments, where each
 /// service needs a copy of its own.
 pub(crate) const INHERITED_VALUES: Limit = Limit::count("inherited values", 10_000_000);
@@ -47,30 +47,30 @@ pub(crate) const NAMED_SIZE: Limit = Limit::bytes("named files size", 4000 * MIB
 /// Entries in the `listen` key of one service.
 pub(crate) const SOCKETS: Limit = Limit::count("sockets per service", 10);
 /// All credentials of one service together. systemd has the same limit.
-pub(crate) const CREDENTIALS_SIZE: Limit = Limit::bytes("credentials size", MIB);
+pub const CREDENTIALS_SIZE: Limit = Limit::bytes("credentials size", MIB);
 /// A line of raw output that is written whole. A longer one is split.
-pub(crate) const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
+pub const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
 /// Errors that are collected before a reader gives up.
-pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
+pub const ERRORS: Limit = Limit::count("errors", 1000);
 /// The request line and headers of an XML-RPC request.
-pub(crate) const RPC_HEADERS: Limit = Limit::bytes("XML-RPC header size", 8 * KIB);
+pub const RPC_HEADERS: Limit = Limit::bytes("XML-RPC header size", 8 * KIB);
 /// The body of an XML-RPC request.
-pub(crate) const RPC_REQUEST: Limit = Limit::bytes("XML-RPC request size", MIB);
+pub const RPC_REQUEST: Limit = Limit::bytes("XML-RPC request size", MIB);
 /// The part of a log that one XML-RPC call reads, and the results of one `system.multicall`
 /// together.
-pub(crate) const RPC_RESPONSE: Limit = Limit::bytes("XML-RPC response size", 64 * MIB);
+pub const RPC_RESPONSE: Limit = Limit::bytes("XML-RPC response size", 64 * MIB);
 
 /// The path and query of a request. The `http` crate enforces this limit.
-pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
+pub const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
 /// The header fields of a request, together.
-pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
+pub const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
 /// The body of a request.
-pub(crate) const REQUEST_BODY: Limit = Limit::bytes("request body size", MIB);
+pub const REQUEST_BODY: Limit = Limit::bytes("request body size", MIB);
 /// A stored revision, a trace for `replay`, or exported events for `cluster audit`.
-pub(crate) const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
+pub const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
 
 #[cfg(feature = "full")]
-pub(crate) use full::*;
+pub use full::*;
 
 /// Limits of the readers that the small build does not have.
 #[cfg(feature = "full")]
@@ -78,19 +78,19 @@ mod full {
     use super::{Limit, MIB};
 
     /// Files and directories in an ACS configuration database.
-    pub(crate) const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
+    pub const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
     /// Lines in one systemd unit file or drop-in.
-    pub(crate) const UNIT_LINES: Limit = Limit::count("unit file lines", 100_000);
+    pub const UNIT_LINES: Limit = Limit::count("unit file lines", 100_000);
     /// Nodes in one XML file.
-    pub(crate) const XML_NODES: Limit = Limit::count("XML nodes", 1_000_000);
+    pub const XML_NODES: Limit = Limit::count("XML nodes", 1_000_000);
     /// Keys, values, lists and mappings in one Compose file, after its aliases are expanded.
-    pub(crate) const YAML_NODES: Limit = Limit::count("YAML nodes", 500_000);
+    pub const YAML_NODES: Limit = Limit::count("YAML nodes", 500_000);
     /// Mappings and lists inside each other in a Compose file.
-    pub(crate) const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
+    pub const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
     /// The named files of one tree that `apply -H` copies.
-    pub(crate) const COPY_SIZE: Limit = Limit::bytes("copied files size", 64 * MIB);
+    pub const COPY_SIZE: Limit = Limit::bytes("copied files size", 64 * MIB);
     /// The entries of all `crash_restarts` and `crash_stops` in the output of `plan --json`.
-    pub(crate) const RESTART_ENTRIES: Limit = Limit::count("restart list entries", 100_000_000);
+    pub const RESTART_ENTRIES: Limit = Limit::count("restart list entries", 100_000_000);
 }
 
 impl Limit {
@@ -184,8 +184,7 @@ mod tests {
             REQUEST_HEADERS,
             REQUEST_BODY,
         ];
-        let declared =
-            include_str!("limits.rs").lines().filter(|line| line.contains("pub(crate) const "));
+        let declared = include_str!("limits.rs").lines().filter(|line| line.starts_with("pub"));
         assert_eq!(declared.filter(|line| line.contains(": Limit = ")).count(), input.len());
 
         let running = [

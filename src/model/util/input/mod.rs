@@ -1,9 +1,9 @@
 //! Access to input that woodward does not control: it may be endless, or on a file system that
 //! never responds.
 
-pub(crate) mod hang;
-pub(crate) mod limits;
-pub(crate) mod xml;
+pub mod hang;
+pub mod limits;
+pub mod xml;
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -18,11 +18,11 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use limits::Limit;
 
 /// How long to wait for a file system to deliver a file, or for a pipe to get a writer.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to treat a pipe or terminal whose writer sends nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Silence {
+pub enum Silence {
     /// Wait for as long as the writer keeps it open.
     Wait,
     /// Fail after the timeout.
@@ -30,38 +30,38 @@ pub(crate) enum Silence {
 }
 
 /// Reads a configuration file, which may be a pipe or a terminal.
-pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_with(path, limits::FILE_SIZE, READ_TIMEOUT, Silence::Wait)
 }
 
 /// Reads a file that woodward has recorded. These are much larger than configuration files.
-pub(crate) fn read_recording(path: &Path) -> io::Result<String> {
+pub fn read_recording(path: &Path) -> io::Result<String> {
     let bytes = read_with(path, limits::RECORDING_SIZE, READ_TIMEOUT, Silence::Wait)?;
     String::from_utf8(bytes)
         .map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
 }
 
 /// Returns the paths of the entries of a directory.
-pub(crate) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     hang::within(directory, READ_TIMEOUT, |path| {
         path.read_dir()?.map(|entry| Ok(entry?.path())).collect()
     })
 }
 
 /// Returns `path` with its symbolic links resolved, or as written if that fails.
-pub(crate) fn resolved(path: &Path) -> PathBuf {
+pub fn resolved(path: &Path) -> PathBuf {
     hang::within(path, READ_TIMEOUT, |path| path.canonicalize()).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Returns whether both paths lead to the same file or directory.
-pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
     let inode = |path| hang::stat(path).map(|file| (file.st_dev, file.st_ino));
     matches!((inode(one), inode(other)), (Ok(one), Ok(other)) if one == other)
 }
 
 /// Reads a regular file for a hint or a warning. It never consumes a pipe, and it waits only
 /// briefly.
-pub(crate) fn peek(path: &Path, length: usize) -> Option<Vec<u8>> {
+pub fn peek(path: &Path, length: usize) -> Option<Vec<u8>> {
     let start = hang::within(path, hang::CHECK_TIMEOUT, move |path| {
         let mut start = Vec::new();
         if !path.metadata()?.is_file() {
@@ -79,7 +79,7 @@ enum Opened {
 }
 
 /// Reads a file up to a limit.
-pub(crate) fn read_with(
+pub fn read_with(
     path: &Path,
     limit: Limit,
     timeout: Duration,
@@ -91,7 +91,7 @@ pub(crate) fn read_with(
 }
 
 /// Like [`read_with`], with a function that opens the file without blocking.
-pub(crate) fn read_through(
+pub fn read_through(
     open: fn(&Path) -> io::Result<File>,
     path: &Path,
     limit: Limit,
@@ -165,6 +165,6 @@ fn read_stream(
 }
 
 /// Fails if a TOML text has lists that are too long to parse.
-pub(crate) fn check_toml(text: &str) -> Result<(), limits::Exceeded> {
+pub fn check_toml(text: &str) -> Result<(), limits::Exceeded> {
     limits::TOML_COMMAS.check(memchr::memchr_iter(b',', text.as_bytes()).count())
 }

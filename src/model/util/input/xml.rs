@@ -4,7 +4,7 @@ use super::limits::{EXPANDED_SIZE, Exceeded, NESTING};
 
 /// Checks what the parser does not limit: it recurses into every element, and expands any number of
 /// entity references. `declarations` is the number of entity declarations around `text`.
-pub(crate) fn check_size(text: &str, declarations: usize) -> Result<(), Exceeded> {
+pub fn check_size(text: &str, declarations: usize) -> Result<(), Exceeded> {
     /// The parser follows at most this many references from within one entity.
     const INNER_REFERENCES: usize = 255;
 

@@ -29,7 +29,7 @@ struct Queue {
 }
 
 /// Calls [`flush`] when it is dropped.
-pub(crate) struct FlushOnDrop;
+pub struct FlushOnDrop;
 
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
@@ -38,7 +38,7 @@ impl Drop for FlushOnDrop {
 }
 
 /// Sends all further messages of this process through the queue, including those of panics.
-pub(crate) fn enable() -> FlushOnDrop {
+pub fn enable() -> FlushOnDrop {
     IS_ENABLED.store(true, Ordering::Relaxed);
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
@@ -99,7 +99,7 @@ fn write_all() {
 
 /// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`]. Call this before the
 /// process exits.
-pub(crate) fn flush() {
+pub fn flush() {
     let mut queue = QUEUE.locked();
     start_thread(&mut queue);
     if queue.has_thread {

@@ -32,7 +32,7 @@ impl ApiError {
 
     /// Creates the error of a connection to another host. `what` is a phrase such as
     /// `cannot reach gas01`.
-    pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> ApiError {
+    pub fn of_connection(code: Code, what: &str, why: &str) -> ApiError {
         ApiError {
             connection: Some(why.into()),
             ..ApiError::with_code(code, format!("{what}: {why}"))
@@ -40,7 +40,7 @@ impl ApiError {
     }
 
     /// Creates an error without a hint.
-    pub(crate) fn with_code(code: Code, error: impl Into<String>) -> ApiError {
+    pub fn with_code(code: Code, error: impl Into<String>) -> ApiError {
         ApiError::new(code.number(), error)
     }
 

@@ -36,7 +36,7 @@ struct Collection {
 }
 
 /// Adds the current secrets of a `source`, such as a tree or a file.
-pub(crate) fn remember(source: &str, values: &[String]) {
+pub fn remember(source: &str, values: &[String]) {
     let mut version = Version::new();
     for line in values.iter().flat_map(|value| lines_of(value)) {
         version.insert(line.to_owned());
@@ -47,14 +47,14 @@ pub(crate) fn remember(source: &str, values: &[String]) {
 
 /// Returns output with the remembered secrets and all secrets of a recognised form masked. Call
 /// this before the text is shortened, because a part of a secret is not found.
-pub(crate) fn hide_output(text: &str) -> String {
+pub fn hide_output(text: &str) -> String {
     let known = COLLECTION.locked().occurrences(text);
     replace(text, [known, find(text)].concat(), |_| HIDDEN.to_owned())
 }
 
 /// Takes over the secrets in `file`, and copies all later ones into it. The file must exist only in
 /// memory.
-pub(crate) fn mirror_in(file: File) -> io::Result<()> {
+pub fn mirror_in(file: File) -> io::Result<()> {
     COLLECTION.locked().mirror_in(file)
 }
 

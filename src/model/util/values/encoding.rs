@@ -56,7 +56,7 @@ pub fn refuse_zero_bytes(utf8: &[u8]) -> Result<(), String> {
 }
 
 /// Returns the number of the line that contains the offset `at`, starting at 1.
-pub fn line_number(utf8: &[u8], at: usize) -> usize {
+pub(crate) fn line_number(utf8: &[u8], at: usize) -> usize {
     memchr::memchr_iter(b'\n', &utf8[..at]).count() + 1
 }
 

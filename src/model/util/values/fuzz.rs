@@ -11,7 +11,7 @@ use super::{durations, moments, timestamps};
 const NOW: u64 = 1_800_000_000_000;
 
 /// Reads the text as each kind of value.
-pub(crate) fn value(text: &str) {
+pub fn value(text: &str) {
     check(text, quantities::duration, |time| durations::show(*time));
     check(text, quantities::size, |bytes| quantities::show_size(*bytes));
     check(text, quantities::signal, |number| quantities::signal_name(*number));

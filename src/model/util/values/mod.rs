@@ -3,21 +3,21 @@
 
 pub mod durations;
 pub mod encoding;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) mod fuzz;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub mod fuzz;
 pub mod moments;
-mod nearest;
+pub mod nearest;
 pub mod quantities;
 mod signals;
-pub(crate) mod timestamps;
+pub mod timestamps;
 
 use std::borrow::Borrow;
 
-pub(crate) use nearest::nearest;
+pub use nearest::nearest;
 
 /// Returns the 64-bit FNV-1a hash of the bytes. It detects accidental changes, not tampering. The
 /// hashes are stored in files and compared between nodes, so the function must never change.
-pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
+pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
     bytes.into_iter().fold(FNV_START, fnv_step)
 }
 
@@ -34,7 +34,7 @@ fn fnv_step(hash: u64, byte: u8) -> u64 {
 }
 
 /// Quotes a command so that it can be pasted into a shell.
-pub(crate) fn shell_quote(command: &[String]) -> String {
+pub fn shell_quote(command: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty()
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
@@ -46,12 +46,12 @@ pub(crate) fn shell_quote(command: &[String]) -> String {
 }
 
 /// Formats a count with a noun whose plural ends in `s`, such as `1 error` or `2 errors`.
-pub(crate) fn pluralize(count: usize, noun: &str) -> String {
+pub fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Joins the first `limit` names and counts the others, such as `a, b and 3 more`.
-pub(crate) fn list_first(names: &[impl Borrow<str>], limit: usize) -> String {
+pub fn list_first(names: &[impl Borrow<str>], limit: usize) -> String {
     if names.len() <= limit {
         return names.join(", ");
     }
@@ -59,7 +59,7 @@ pub(crate) fn list_first(names: &[impl Borrow<str>], limit: usize) -> String {
 }
 
 /// Returns whether shells and systemd accept `name` as the name of an environment variable.
-pub(crate) fn is_variable_name(name: &str) -> bool {
+pub fn is_variable_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

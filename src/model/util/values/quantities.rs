@@ -13,32 +13,32 @@ pub use super::signals::{SIGRTMIN, signal, signal_name, signal_names};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misread {
     /// The description of the problem. Callers print it after `KEY: `.
-    pub message: String,
+    pub(crate) message: String,
     /// The value that the user probably meant.
-    pub instead: Option<String>,
+    pub(crate) instead: Option<String>,
     /// The key that the suggestion belongs under, if it is a different key.
-    pub under: Option<&'static str>,
+    pub(crate) under: Option<&'static str>,
 }
 
 impl Misread {
     /// Returns an error without a suggestion.
-    pub fn new(message: String) -> Misread {
+    pub(crate) fn new(message: String) -> Misread {
         Misread { message, instead: None, under: None }
     }
 
     /// Sets the suggested value.
-    pub fn instead(self, instead: Option<impl Into<String>>) -> Misread {
+    pub(crate) fn instead(self, instead: Option<impl Into<String>>) -> Misread {
         Misread { instead: instead.map(Into::into), ..self }
     }
 
     /// Records that the suggested value belongs under `key`. Does nothing if there is no
     /// suggestion.
-    pub fn under(self, key: &'static str) -> Misread {
+    pub(crate) fn under(self, key: &'static str) -> Misread {
         Misread { under: self.instead.as_ref().map(|_| key), ..self }
     }
 
     /// Returns the suggestion as a hint for a tree file, such as `write "10s"`.
-    pub fn remedy(&self) -> Option<String> {
+    pub(crate) fn remedy(&self) -> Option<String> {
         let instead = self.instead.as_ref()?;
         Some(match self.under {
             Some(key) => format!("write {key} = \"{instead}\""),
@@ -195,7 +195,7 @@ pub fn show_size(bytes: u64) -> String {
 }
 
 /// Parses a percentage from 0 to 100, such as `"50%"`.
-pub fn share(text: &str) -> Result<u8, Misread> {
+pub(crate) fn share(text: &str) -> Result<u8, Misread> {
     let read = |text: &str| text.trim_end().parse::<u8>().ok().filter(|n| *n <= 100);
     let written = text.trim();
     written.strip_suffix('%').and_then(read).ok_or_else(|| {
@@ -207,7 +207,7 @@ pub fn share(text: &str) -> Result<u8, Misread> {
 }
 
 /// Parses a percentage of one CPU, such as `"150%"`.
-pub fn percent(text: &str) -> Result<u64, Misread> {
+pub(crate) fn percent(text: &str) -> Result<u64, Misread> {
     let fits = |n: &u64| (1..=100_000).contains(n);
     let written = text.trim();
     let number = written.strip_suffix('%').and_then(|digits| digits.trim_end().parse::<u64>().ok());
@@ -222,7 +222,7 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
 }
 
 /// Parses an octal file mode or mask, such as `"0022"`.
-pub fn octal(text: &str) -> Result<u32, Misread> {
+pub(crate) fn octal(text: &str) -> Result<u32, Misread> {
     let written = text.trim();
     let digits =
         written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
@@ -233,7 +233,7 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
 
 /// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's
 /// `CPUAffinity=`. Returns the CPUs in ascending order.
-pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
+pub fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
     /// The size of a `cpu_set_t`.
     const LIMIT: usize = 1024;
     let mut is_chosen = [false; LIMIT];
@@ -256,7 +256,7 @@ pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
 }
 
 /// Formats CPUs in ascending order as Linux does, such as `2-3,6`.
-pub(crate) fn show_cpus(cpus: &[usize]) -> String {
+pub fn show_cpus(cpus: &[usize]) -> String {
     let show = |run: &[usize]| match run {
         [first, .., last] => format!("{first}-{last}"),
         _ => run.iter().map(usize::to_string).collect(),
@@ -265,7 +265,7 @@ pub(crate) fn show_cpus(cpus: &[usize]) -> String {
 }
 
 /// Converts a number from 0 to 255 into an exit status.
-pub fn exit_code(number: i64) -> Result<Status, String> {
+pub(crate) fn exit_code(number: i64) -> Result<Status, String> {
     i32::try_from(number)
         .ok()
         .filter(|n| (0..=255).contains(n))
@@ -275,7 +275,7 @@ pub fn exit_code(number: i64) -> Result<Status, String> {
 
 /// Parses a resource limit into its soft and hard values. Accepts `"infinity"`, a number, a size,
 /// or `"soft:hard"`.
-pub fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
+pub(crate) fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
     let one = |text: &str| match text.trim() {
         "infinity" | "unlimited" => Ok(u64::MAX),
         text => size(text),

@@ -20,12 +20,12 @@ pub struct Timestamp(pub u64);
 
 impl Timestamp {
     /// Returns `None` if the text is not a timestamp in UTC.
-    pub(crate) fn parse(text: &str) -> Option<Timestamp> {
+    pub fn parse(text: &str) -> Option<Timestamp> {
         parse(text).map(Timestamp)
     }
 
     /// Returns the time that is `by` milliseconds later.
-    pub(crate) fn moved(self, by: i64) -> Timestamp {
+    pub fn moved(self, by: i64) -> Timestamp {
         Timestamp(self.0.saturating_add_signed(by))
     }
 }
@@ -52,12 +52,12 @@ impl<'de> Deserialize<'de> for Timestamp {
 
 /// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that
 /// year, because RFC 3339 cannot express it.
-pub(crate) fn utc(since_epoch: Duration) -> DateTime {
+pub fn utc(since_epoch: Duration) -> DateTime {
     EPOCH.saturating_add(since_epoch)
 }
 
 /// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
-pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
+pub fn format(since_epoch: Duration, decimals: usize) -> String {
     thread_local! {
         /// The last two whole seconds that were formatted. The rows of a status mostly share the
         /// second of their last change, and that of their deadline.
@@ -116,7 +116,7 @@ fn push_digits(text: &mut String, number: i32, count: u32) {
 
 /// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is
 /// invalid or earlier.
-pub(crate) fn parse(text: &str) -> Option<u64> {
+pub fn parse(text: &str) -> Option<u64> {
     const SHAPE: &[u8] = b"0000-00-00T00:00:00";
     let text = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00:00"))?;
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));

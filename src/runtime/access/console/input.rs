@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use woodward_model::util::sync::Locked;
+
 use super::Attachment;
 use super::terminal::Terminal;
-use crate::util::sync::Locked;
 
 /// The longest line that Linux assembles for a program. It drops further bytes without an error.
 const MAX_CANONICAL_LINE: usize = 4095;

@@ -26,15 +26,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::broadcast;
+use woodward_host::os::channels::terminal::WindowSize;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::sync::Locked;
 
 use super::operator::Operator;
-use crate::os::channels::terminal::WindowSize;
-use crate::record::events::kinds::EventKind;
-use crate::util::sync::Locked;
 use input::InputError;
 use screen::Screen;
-pub(crate) use screen::ShownOutput;
-pub(in crate::runtime) use terminal::OpenTerminal;
+pub use screen::ShownOutput;
+pub(crate) use terminal::OpenTerminal;
 use terminal::Terminal;
 
 /// The number of pieces of output that wait for a slow client. It misses older ones.
@@ -42,7 +42,7 @@ const QUEUE: usize = 256;
 
 /// The consoles that exist, by the path of their service.
 #[derive(Default)]
-pub(in crate::runtime) struct Consoles(Mutex<HashMap<Arc<str>, Weak<Console>>>);
+pub(crate) struct Consoles(Mutex<HashMap<Arc<str>, Weak<Console>>>);
 
 impl Consoles {
     /// Returns the console of a service, and creates it if necessary.
@@ -62,7 +62,7 @@ impl Consoles {
 
 /// What an attached client receives.
 #[derive(Clone, Debug)]
-pub(crate) enum ConsoleEvent {
+pub enum ConsoleEvent {
     /// Output of the service.
     Output(Arc<[u8]>),
     /// A message from woodward. It is not meant for the client with this number.
@@ -70,7 +70,7 @@ pub(crate) enum ConsoleEvent {
 }
 
 /// The console of one service.
-pub(in crate::runtime) struct Console {
+pub(crate) struct Console {
     path: Arc<str>,
     state: Mutex<State>,
     events: broadcast::Sender<ConsoleEvent>,
@@ -97,7 +97,7 @@ struct Client {
 /// How a client wants to attach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum AttachMode {
+pub enum AttachMode {
     /// It only watches.
     #[default]
     Watch,
@@ -231,7 +231,7 @@ impl Console {
 }
 
 /// A client's place at a console. Dropping it detaches the client.
-pub(crate) struct Attachment {
+pub struct Attachment {
     console: Arc<Console>,
     number: u64,
     operator: Arc<Operator>,

@@ -99,7 +99,7 @@ impl Screen {
 /// Follows the output that a client has shown, so that the client can put its terminal back in
 /// order.
 #[derive(Default)]
-pub(crate) struct ShownOutput {
+pub struct ShownOutput {
     scanner: super::scanner::Scanner,
     screen: Screen,
 }

@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use woodward_host::os::channels::terminal::{Nonblocking, Pty};
+use woodward_host::record::Stream;
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::lines::Lines;
 use super::scanner::{Scanner, Token};
 use super::typed::{Typed, TypedLine};
 use super::{Console, ConsoleEvent, Operator};
-use crate::os::channels::terminal::{Nonblocking, Pty};
-use crate::record::Stream;
-use crate::util::input::hang::Task;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The number of bytes that are read at once.
 const PIECE: usize = 16 << 10;
@@ -55,7 +55,7 @@ pub(super) struct Text {
 }
 
 /// The worker's handle on its terminal. Dropping it stops the task that reads the output.
-pub(in crate::runtime) struct OpenTerminal {
+pub(crate) struct OpenTerminal {
     terminal: Arc<Terminal>,
     _pump: Task,
 }
@@ -135,7 +135,7 @@ impl Terminal {
     pub(super) fn note_keys(
         self: &Arc<Terminal>,
         keys: &[u8],
-        echo: crate::os::channels::terminal::Echo,
+        echo: woodward_host::os::channels::terminal::Echo,
         operator: &Arc<Operator>,
     ) {
         let mut text = self.text.locked();
@@ -175,7 +175,7 @@ impl Terminal {
                 biased;
                 read = self.pty.master.when_readable(|| self.read(&mut piece)) => {
                     if let Err(error) = read {
-                        tracing::warn!(child = &*self.console.path, %error, "cannot read the console");
+                        tracing::warn!(target: "woodward::runtime::access::console::terminal", child = &*self.console.path, %error, "cannot read the console");
                         return;
                     }
                 }

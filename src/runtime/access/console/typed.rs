@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::os::channels::terminal::Echo;
+use woodward_host::os::channels::terminal::Echo;
 
 /// The number of bytes of a line that are recorded.
 const MAX_LINE: usize = 1024;

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 
-use crate::os::procfs;
-use crate::runtime::plans::running_plan::WorkerRef;
-use crate::safe_path;
-use crate::tree::syntax::head::literal_tree_id;
-use crate::util::input;
+use woodward_host::os::procfs;
+use woodward_model::safe_path;
+use woodward_model::tree::syntax::head::literal_tree_id;
+use woodward_model::util::input;
+
+use crate::plans::running_plan::WorkerRef;
 
 pub(super) const REMEDY: &str =
     "to load the new code, set working_directory = \"${dir}\" and run woodward apply";

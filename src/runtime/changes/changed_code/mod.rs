@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::format::is_within;
+use woodward_host::record::view::State;
+use woodward_model::util::input::hang;
+use woodward_model::util::secrets::hide;
+use woodward_model::util::values::shell_quote;
 
-use crate::record::format::is_within;
-use crate::record::view::State;
-use crate::runtime::Handle;
-use crate::util::input::hang;
-use crate::util::secrets::hide;
-use crate::util::values::shell_quote;
+use crate::Handle;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,21 +24,21 @@ const MAX_NAMED: usize = 8;
 
 /// A change on disk, and the services of one tree that were started before it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ChangedCode {
+pub struct ChangedCode {
     pub paths: Vec<String>,
     /// A clause such as `the files of this revision have been restored at /srv/shop/app`.
-    pub change: String,
+    pub(crate) change: String,
     /// What to do, if a restart does not load the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     /// The one-shots with the same change that these services come after, in start order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub steps: Vec<String>,
+    pub(crate) steps: Vec<String>,
 }
 
 impl ChangedCode {
     /// Returns a sentence that ends with the command that loads the new code.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let (named, more) = self.paths.split_at(self.paths.len().min(MAX_NAMED));
         let mut services = named.join(", ");
         let mut to_restart = [&self.steps[..], named].concat();
@@ -46,7 +46,7 @@ impl ChangedCode {
 
         if !more.is_empty() {
             services += &format!(" and {} more", more.len());
-            let mut above = crate::plan::ChildPath::new(&named[0]).ancestors();
+            let mut above = woodward_model::plan::ChildPath::new(&named[0]).ancestors();
             let common = above.find(|top| self.paths.iter().all(|it| is_within(it, top)));
             if let Some(top) = common {
                 to_restart = self.steps.iter().filter(|it| !is_within(it, top)).cloned().collect();
@@ -69,7 +69,7 @@ impl ChangedCode {
 
 impl Handle {
     /// Returns the changes on disk that the running services at and below `top` have not loaded.
-    pub(crate) async fn changed_code(&self, top: &str) -> Vec<ChangedCode> {
+    pub async fn changed_code(&self, top: &str) -> Vec<ChangedCode> {
         let applied = self.applied.load_full();
         let running_generation = |path: &str| {
             let view = self.states();

@@ -27,7 +27,7 @@ struct World {
 
 /// Starts a daemon with a `stored` machine, and carries out one action for every two bytes of
 /// `script`.
-pub(in crate::runtime::changes) fn run(stored: Option<Machine>, script: &[u8]) {
+pub(in crate::changes) fn run(stored: Option<Machine>, script: &[u8]) {
     let is_sound = stored.is_none();
     let mut world = World { machine: stored.unwrap_or_default(), is_sound, ..World::default() };
     // No daemon counts far enough to overflow.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-
-pub(crate) use crate::record::events::typed::{RevisionCause as Cause, RevisionState as Stage};
+pub(crate) use woodward_host::record::events::typed::RevisionCause as Cause;
+pub use woodward_host::record::events::typed::RevisionState as Stage;
 
 /// How many of the revisions that took effect are kept.
 pub(super) const KEPT: usize = 20;

@@ -14,7 +14,7 @@
 //! The caller stores the machine after each step, before it carries out the effects. Clients have
 //! no part in it.
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzz;
 mod ledger;
 #[cfg(test)]
@@ -25,8 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use ledger::Stage;
 pub(crate) use ledger::{
-    Build, Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage,
+    Build, Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger,
 };
 pub(crate) use undo::Undo;
 

@@ -1,12 +1,13 @@
 //! The properties that the fuzz target checks for the stored files of revisions.
 
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::secrets::hide_value;
+use woodward_model::util::values::encoding::to_path;
+
 use super::{Machine, RevisionLedger, RunFile, Snapshot, digest_of};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::secrets::hide_value;
-use crate::util::values::encoding::to_path;
 
 /// Reads `changes.json` or an `index.json`, and checks that it survives a round trip.
-pub(in crate::runtime::changes) fn machine(json: &[u8]) -> Option<Machine> {
+pub(in crate::changes) fn machine(json: &[u8]) -> Option<Machine> {
     let machine = serde_json::from_slice::<Machine>(json).ok().or_else(|| {
         let mut machine = Machine::default();
         machine
@@ -26,7 +27,7 @@ pub(in crate::runtime::changes) fn machine(json: &[u8]) -> Option<Machine> {
 
 /// Checks that the files of a revision keep their identity when they are stored, and that no secret
 /// is left for the disk.
-pub(in crate::runtime::changes) fn snapshot(json: &[u8]) {
+pub(in crate::changes) fn snapshot(json: &[u8]) {
     let Ok(snapshot) = serde_json::from_slice::<Snapshot>(json) else { return };
     let stored = serde_json::to_vec(&snapshot).expect("JSON");
     let again: Snapshot = serde_json::from_slice(&stored).expect("a snapshot");

@@ -4,24 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::format::leaf;
+use woodward_model::import::supervisord::direct::{
+    LOG_SUFFIX_VARIABLE, Programs, without_log_suffix,
+};
+use woodward_model::tree;
+use woodward_model::tree::named_files::Recorded;
+use woodward_model::tree::service::environment_file;
+use woodward_model::tree::syntax::files::{Files, Seen, mark_stored};
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::secrets::hide_value;
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_model::util::values::encoding::{from_bytes, from_path, to_path};
+use woodward_model::util::values::fnv1a;
 
-use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, Programs, without_log_suffix};
-use crate::record::format::leaf;
-use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::tree;
-use crate::tree::named_files::Recorded;
-use crate::tree::service::environment_file;
-use crate::tree::syntax::files::{Files, Seen, mark_stored};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::secrets::hide_value;
-use crate::util::sort::{CollectMap, StableSort};
-use crate::util::values::encoding::{from_bytes, from_path, to_path};
-use crate::util::values::fnv1a;
+use crate::plans::set;
+use crate::recovery::applied::{Applied, Source};
 
 /// The files and variables of a revision.
 #[derive(Clone, Serialize, Deserialize)]
-pub(in crate::runtime) struct Snapshot {
+pub(crate) struct Snapshot {
     pub source: Source,
     pub seen: Seen,
     /// The files that were left out because they may contain secrets.
@@ -33,14 +35,12 @@ pub(in crate::runtime) struct Snapshot {
 }
 
 /// Returns the part of an identity that is the same on every host.
-pub(in crate::runtime) fn digest_of(identity: &str) -> &str {
+pub(crate) fn digest_of(identity: &str) -> &str {
     identity.split('-').next().unwrap_or_default()
 }
 
 /// Formats variables as `a=1 b=2`, with secrets masked.
-pub(in crate::runtime) fn format_vars<'v>(
-    vars: impl Iterator<Item = (&'v String, &'v String)>,
-) -> String {
+pub(crate) fn format_vars<'v>(vars: impl Iterator<Item = (&'v String, &'v String)>) -> String {
     vars.map(|(name, value)| format!("{name}={}", hide_value(name, value)))
         .collect::<Vec<_>>()
         .join(" ")
@@ -51,18 +51,18 @@ fn is_secret((name, value): &(String, String)) -> bool {
 }
 
 impl Snapshot {
-    pub(in crate::runtime) fn new(source: Source, seen: Seen) -> Snapshot {
+    pub(crate) fn new(source: Source, seen: Seen) -> Snapshot {
         Snapshot { source, seen, withheld_files: Vec::new(), withheld_vars: Vec::new() }
     }
 
     /// Returns the variables by name. The last of several values applies.
-    pub(in crate::runtime) fn vars(&self) -> BTreeMap<&String, &String> {
+    pub(crate) fn vars(&self) -> BTreeMap<&String, &String> {
         self.source.vars.iter().map(|(name, value)| (name, value)).collect_map()
     }
 
     /// Returns the contents by path, without the limits of `woodward set`, which belong to no
     /// revision.
-    pub(in crate::runtime) fn files(&self) -> BTreeMap<&str, &[u8]> {
+    pub(crate) fn files(&self) -> BTreeMap<&str, &[u8]> {
         let overrides = from_path(&set::layer_of(&self.source.file));
         self.seen.contents().filter(|(path, _)| *path != overrides).collect_map()
     }
@@ -93,7 +93,7 @@ impl Snapshot {
     }
 
     /// Returns a digest of the contents and variables, followed by one of the paths.
-    pub(in crate::runtime) fn identity(&self) -> String {
+    pub(crate) fn identity(&self) -> String {
         let mut vars = self.vars();
         let main_file = from_path(&self.source.file);
         let stable_text = self.stable_converted_text();
@@ -121,7 +121,7 @@ impl Snapshot {
     /// files that are named after `host`, and environment files outside the directory of the
     /// tree file.
     #[cfg(feature = "full")]
-    pub(in crate::runtime) fn shared_files_digest(&self, host: &str) -> u64 {
+    pub(crate) fn shared_files_digest(&self, host: &str) -> u64 {
         let directory = self.source.file.parent().unwrap_or(&self.source.file);
         let is_of_host = |name: &Path| {
             name.iter().any(|part| Path::new(part).file_stem().is_some_and(|stem| stem == host))
@@ -141,7 +141,7 @@ impl Snapshot {
     }
 
     /// Returns the variables and the names of the files that differ from `earlier`.
-    pub(in crate::runtime) fn summary(&self, earlier: Option<&Snapshot>) -> String {
+    pub(crate) fn summary(&self, earlier: Option<&Snapshot>) -> String {
         let vars = self.vars();
         let old_vars = earlier.map(Snapshot::vars).unwrap_or_default();
         let changed = vars.iter().filter(|(name, value)| old_vars.get(*name) != Some(*value));
@@ -163,7 +163,7 @@ impl Snapshot {
     }
 
     /// Returns the paths of the files that were edited, added or removed since `earlier`.
-    pub(in crate::runtime) fn differing_files(&self, earlier: &Snapshot) -> Vec<String> {
+    pub(crate) fn differing_files(&self, earlier: &Snapshot) -> Vec<String> {
         let (new, old) = (self.files(), earlier.files());
         let edited = new
             .iter()
@@ -204,7 +204,7 @@ impl Snapshot {
     }
 
     /// Returns the names of the variables that differ in the environment files.
-    pub(in crate::runtime) fn differing_environment(&self, other: &Snapshot) -> Vec<String> {
+    pub(crate) fn differing_environment(&self, other: &Snapshot) -> Vec<String> {
         let [own, other] = [self, other].map(Snapshot::environment);
         let names: BTreeSet<&String> = own.keys().chain(other.keys()).collect();
         names.into_iter().filter(|name| own.get(*name) != other.get(*name)).cloned().collect()
@@ -212,7 +212,7 @@ impl Snapshot {
 
     /// Returns a copy with the environment files as they are on disk, and with the secret variables
     /// that are in effect. It blocks on the file system.
-    pub(in crate::runtime) fn with_current_secrets(&self, applied: &Applied) -> Snapshot {
+    pub(crate) fn with_current_secrets(&self, applied: &Applied) -> Snapshot {
         let running = applied.snapshot(&self.source.id).unwrap_or_else(|| self.clone());
         let mut copy = self.clone();
 
@@ -252,14 +252,14 @@ impl Snapshot {
         copy
     }
 
-    pub(in crate::runtime) fn named(&self) -> Recorded {
+    pub(crate) fn named(&self) -> Recorded {
         self.seen.named(&self.source.file)
     }
 
     /// Returns whether both are the same apart from what a rollback does not restore, such as an
     /// environment file that an init step writes at each start, or a cache among the named
     /// files.
-    pub(in crate::runtime) fn is_same_release(&self, other: &Snapshot) -> bool {
+    pub(crate) fn is_same_release(&self, other: &Snapshot) -> bool {
         let [own, theirs] = [self, other].map(|snapshot| {
             let mut copy = snapshot.without_secrets();
             copy.seen.set_named(&snapshot.source.file, Recorded::default());
@@ -270,10 +270,7 @@ impl Snapshot {
 
     /// Fills in what was withheld, from the disk and from the `running` variables. Returns the
     /// names of those files and variables.
-    pub(in crate::runtime) fn restore_secrets(
-        &mut self,
-        running: &[(String, String)],
-    ) -> Vec<String> {
+    pub(crate) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
         let disk = Files::default();
         // Reading the tree reports a file that is missing and needed.
         for path in &self.withheld_files {

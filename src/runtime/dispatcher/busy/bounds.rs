@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
 
-use crate::runtime::dispatcher::Dispatcher;
-use crate::runtime::probes::health::is_held;
+use crate::dispatcher::Dispatcher;
+use crate::probes::health::is_held;
 
 /// The multiple of `busy.max` that is beyond any legitimate work.
 const OVERDUE_FACTOR: u32 = 2;

@@ -11,11 +11,11 @@ use std::collections::{BTreeSet, HashSet};
 
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
+use woodward_host::record::waits::WaitReason;
+use woodward_model::plan::ChildPath;
 
 use super::PendingOperation;
-use crate::plan::ChildPath;
-use crate::record::waits::WaitReason;
-use crate::runtime::dispatcher::Dispatcher;
+use crate::dispatcher::Dispatcher;
 
 /// The paths that the work of an operation's services depends on.
 #[derive(Default)]

@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::time::timeout;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::span;
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::task::spawn;
 
 use super::BusyServices;
-use crate::os::clock;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-use crate::record::format::span;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
-use crate::runtime::probes::busy::drain::{Command, Drain, SavedDrain};
-use crate::runtime::worker::{WorkerEvent, run_busy_command};
-use crate::util::input::hang::Task;
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Input;
+use crate::dispatcher::{Dispatcher, ShutdownState};
+use crate::probes::busy::drain::{Command, Drain, SavedDrain};
+use crate::worker::{WorkerEvent, run_busy_command};
 
 /// How long a command may take, unless the probe has a longer timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ pub(super) struct Drained {
 
 impl BusyServices {
     /// Returns whether a generation does no work because woodward has drained it.
-    pub(in crate::runtime::dispatcher) fn is_resting(&self, generation: Gen) -> bool {
+    pub(in crate::dispatcher) fn is_resting(&self, generation: Gen) -> bool {
         self.drains.get(&generation).is_some_and(|drained| drained.drain_error.is_none())
             && !self.is_busy(generation)
     }
@@ -142,7 +142,7 @@ impl Dispatcher {
         self.save_drain(generation);
     }
 
-    pub(in crate::runtime::dispatcher) fn finish_busy_command(
+    pub(in crate::dispatcher) fn finish_busy_command(
         &mut self,
         generation: Gen,
         result: Result<(), String>,

@@ -1,5 +1,5 @@
 //! Protects the work of busy services from planned operations. See
-//! [`crate::runtime::probes::busy`].
+//! [`crate::probes::busy`].
 //!
 //! | Module | Job |
 //! |---|---|
@@ -27,13 +27,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::state::Delayed;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::plan::Probe;
 
 use super::Dispatcher;
-use crate::os::clock;
-use crate::plan::Probe;
-use crate::record::state::Delayed;
-use crate::record::waits::OpenWait;
-use crate::runtime::probes::busy::{Operation, SavedOperations, SavedWait};
+use crate::probes::busy::{Operation, SavedOperations, SavedWait};
 use pending::Owner;
 pub(super) use pending::PendingOperation;
 

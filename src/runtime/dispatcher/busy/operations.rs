@@ -8,23 +8,23 @@ use tokio::sync::{mpsc, oneshot};
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen, Time, Verb};
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed;
+use woodward_host::record::format::{self, about, is_within, span};
+use woodward_host::record::state::Delayed;
+use woodward_host::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::{Owner, PendingOperation};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed;
-use crate::record::format::{self, about, is_within, span};
-use crate::record::state::Delayed;
-use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
-use crate::runtime::Impact;
-use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
-use crate::runtime::probes::busy::wait::{Service, Step};
-use crate::runtime::probes::busy::{
+use crate::Impact;
+use crate::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::probes::busy::wait::{Service, Step};
+use crate::probes::busy::{
     Cancellation, Interruption, Operation, Proceeding, Update, WaitPreview, cancelled,
 };
-use crate::util::task::spawn;
-use crate::util::values::timestamps::Timestamp;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum
 /// uptime.
@@ -191,10 +191,7 @@ impl Dispatcher {
     }
 
     /// Assesses an operation without requesting it.
-    pub(in crate::runtime::dispatcher) fn preview_wait(
-        &self,
-        interruption: Interruption,
-    ) -> WaitPreview {
+    pub(in crate::dispatcher) fn preview_wait(&self, interruption: Interruption) -> WaitPreview {
         let mut pending =
             PendingOperation::new(Some(String::new()), interruption, Owner::Dispatcher);
         self.assess(&mut pending);

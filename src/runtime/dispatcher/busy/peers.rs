@@ -1,4 +1,4 @@
-//! Connects planned operations with other hosts. [`crate::runtime::hosts::stop_order`] describes
+//! Connects planned operations with other hosts. [`crate::hosts::stop_order`] describes
 //! the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,23 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::Moment;
+use woodward_host::record::waits::{AwaitedService, WaitReason};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::{Owner, PendingOperation};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::record::format::is_within;
-use crate::record::state::Moment;
-use crate::record::waits::{AwaitedService, WaitReason};
-use crate::runtime::Who;
-use crate::runtime::dispatcher::Dispatcher;
-use crate::runtime::dispatcher::external::printable;
-use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
-use crate::runtime::hosts::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
-use crate::runtime::probes::busy::wait::Wait;
-use crate::runtime::probes::busy::{Interruption, Operation, Update};
-use crate::util::values::timestamps::Timestamp;
+use crate::Who;
+use crate::dispatcher::Dispatcher;
+use crate::dispatcher::external::printable;
+use crate::hosts::directory::{Claim, Intent, Offer, Phase};
+use crate::hosts::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
+use crate::probes::busy::wait::Wait;
+use crate::probes::busy::{Interruption, Operation, Update};
 
 /// The most services that a claim names for one operation, which bounds the size of its key in
 /// etcd.
@@ -68,7 +68,7 @@ impl PendingOperation {
 /// The provider's side.
 impl Dispatcher {
     /// Returns the operations that stop the provider at `path`.
-    pub(in crate::runtime::dispatcher) fn intents_for(&self, path: &str) -> Vec<Intent> {
+    pub(in crate::dispatcher) fn intents_for(&self, path: &str) -> Vec<Intent> {
         let node = self.directory.node.as_deref().unwrap_or_default();
         let stopping =
             self.busy.operations.iter().filter(|pending| self.stops_provider(pending, path));
@@ -152,7 +152,7 @@ impl Dispatcher {
 
     /// Records that operations no longer wait for silent hosts, notifies their clients, and lets
     /// them continue.
-    pub(in crate::runtime::dispatcher) fn report_silent_hosts(
+    pub(in crate::dispatcher) fn report_silent_hosts(
         &mut self,
         intents: &[Intent],
         event: FactLine,
@@ -198,17 +198,14 @@ impl Dispatcher {
 impl Dispatcher {
     /// Returns the provider's node and life for which the external child at `path` has joined an
     /// operation.
-    pub(in crate::runtime::dispatcher) fn joined_life(
-        &self,
-        path: &str,
-    ) -> Option<(String, String)> {
+    pub(in crate::dispatcher) fn joined_life(&self, path: &str) -> Option<(String, String)> {
         let (node, intent) =
             self.busy.operations.iter().find_map(|pending| pending.joined_by(path))?;
         Some((node.clone(), intent.life.clone()))
     }
 
     /// Makes the external child at `path` join and leave the operations of its provider's host.
-    pub(in crate::runtime::dispatcher) fn follow_intents(
+    pub(in crate::dispatcher) fn follow_intents(
         &mut self,
         path: &str,
         dependent: &mut Dependent,
@@ -270,7 +267,7 @@ impl Dispatcher {
     }
 
     /// Writes into a claim what the operations that its external child has joined are waiting for.
-    pub(in crate::runtime::dispatcher) fn answer_intents(&self, path: &str, claim: &mut Claim) {
+    pub(in crate::dispatcher) fn answer_intents(&self, path: &str, claim: &mut Claim) {
         let node = self.directory.node.as_deref().unwrap_or_default();
 
         for pending in

@@ -3,19 +3,17 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::{EventData, Marks};
+use woodward_host::record::state::Moment;
+use woodward_host::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
+use woodward_model::util::values::timestamps::Timestamp;
 
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::{EventData, Marks};
-use crate::record::state::Moment;
-use crate::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
-use crate::runtime::probes::busy::wait::Wait;
-use crate::runtime::probes::busy::{
-    Interruption, Operation, Proceeding, SavedWait, Update, Updates,
-};
-use crate::util::values::timestamps::Timestamp;
+use crate::probes::busy::wait::Wait;
+use crate::probes::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
 
-pub(in crate::runtime::dispatcher) struct PendingOperation {
+pub(in crate::dispatcher) struct PendingOperation {
     pub id: String,
     pub interruption: Interruption,
     pub wait: Wait,
@@ -50,7 +48,7 @@ pub(in crate::runtime::dispatcher) struct PendingOperation {
 }
 
 /// What carries an operation out.
-pub(in crate::runtime::dispatcher) enum Owner {
+pub(in crate::dispatcher) enum Owner {
     /// The task that has its `Deferral`.
     Task(Updates),
     Dispatcher,

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use woodward_engine::Gen;
 use woodward_engine::Input as EngineInput;
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format::is_within;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::util::report::{Code, Failure};
 
 use super::{BusyServices, Owner, PendingOperation};
-use crate::os::clock;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-use crate::record::format::is_within;
-use crate::record::waits::OpenWait;
-use crate::runtime::Who;
-use crate::runtime::dispatcher::Dispatcher;
-use crate::runtime::probes::busy::{
+use crate::Who;
+use crate::dispatcher::Dispatcher;
+use crate::probes::busy::{
     Cancellation, Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update,
     Updates, no_such_wait,
 };
-use crate::util::report::{Code, Failure};
 
 /// How long a new daemon keeps an operation that has not been requested again.
 const RESUME_WITHIN: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ fn is_about_to_be_repeated(pending: &PendingOperation) -> bool {
 
 impl BusyServices {
     /// Takes over the operations of the previous daemon.
-    pub(in crate::runtime::dispatcher) fn restore(
+    pub(in crate::dispatcher) fn restore(
         &mut self,
         waiting: Vec<SavedWait>,
         others: SavedOperations,
@@ -116,7 +116,7 @@ impl BusyServices {
 }
 
 impl Dispatcher {
-    pub(in crate::runtime::dispatcher) fn handle_busy_request(&mut self, request: Request) {
+    pub(in crate::dispatcher) fn handle_busy_request(&mut self, request: Request) {
         // Each requester may be gone.
         match request {
             Request::Defer { interruption, now, id, updates } => {
@@ -284,7 +284,7 @@ impl Dispatcher {
 
     /// Restarts a service with its restart group once nothing that this interrupts is busy. The
     /// restart is not counted. It is dropped if the generation exits first, or is held by then.
-    pub(in crate::runtime::dispatcher) fn restart_when_idle(&mut self, generation: Gen, who: Who) {
+    pub(in crate::dispatcher) fn restart_when_idle(&mut self, generation: Gen, who: Who) {
         self.busy.spared.retain(|_, until| clock::now() < *until);
 
         if !self.busy.spared.contains_key(&generation) {
@@ -316,10 +316,7 @@ impl Dispatcher {
     }
 
     /// Ends the operations of other hosts, except those for whose ID and path `keeps` is true.
-    pub(in crate::runtime::dispatcher) fn leave_waits(
-        &mut self,
-        keeps: impl Fn(&str, &str) -> bool,
-    ) {
+    pub(in crate::dispatcher) fn leave_waits(&mut self, keeps: impl Fn(&str, &str) -> bool) {
         let count = self.busy.operations.len();
         self.busy
             .operations

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::state::Delayed;
+use woodward_host::record::view;
+use woodward_host::record::waits::{Protection, WaitReason};
+use woodward_model::plan::Busy;
+use woodward_model::util::secrets::hide;
 
 use super::BusyServices;
-use crate::plan::Busy;
-use crate::record::events::kinds::EventKind;
-use crate::record::state::Delayed;
-use crate::record::view;
-use crate::record::waits::{Protection, WaitReason};
-use crate::runtime::dispatcher::Dispatcher;
-use crate::runtime::dispatcher::reporting::secrets;
-use crate::runtime::probes::busy::probe::Prober;
-use crate::runtime::probes::busy::wait::Service;
-use crate::runtime::status::compact_view::CompactRow;
-use crate::util::secrets::hide;
+use crate::dispatcher::Dispatcher;
+use crate::dispatcher::reporting::secrets;
+use crate::probes::busy::probe::Prober;
+use crate::probes::busy::wait::Service;
+use crate::status::compact_view::CompactRow;
 
 /// A generation that has `busy`.
 pub(super) struct Watched {
@@ -51,12 +51,12 @@ impl Watched {
 }
 
 impl BusyServices {
-    pub(in crate::runtime::dispatcher) fn generations(&self) -> impl Iterator<Item = Gen> {
+    pub(in crate::dispatcher) fn generations(&self) -> impl Iterator<Item = Gen> {
         self.services.keys().copied()
     }
 
     /// Returns whether a generation was busy at the end of the last turn.
-    pub(in crate::runtime::dispatcher) fn is_busy(&self, generation: Gen) -> bool {
+    pub(in crate::dispatcher) fn is_busy(&self, generation: Gen) -> bool {
         self.services.get(&generation).is_some_and(|watched| watched.shown == Some(true))
     }
 
@@ -86,7 +86,7 @@ impl BusyServices {
     }
 
     /// Adds to a row whether its service is busy or drained, and which operation it delays.
-    pub(in crate::runtime::dispatcher) fn annotate(&self, row: &mut CompactRow, generation: Gen) {
+    pub(in crate::dispatcher) fn annotate(&self, row: &mut CompactRow, generation: Gen) {
         if !self.is_used {
             return;
         }
@@ -128,7 +128,7 @@ impl BusyServices {
 
 impl Dispatcher {
     /// Starts, changes or ends the probing of a generation, as its current plan specifies.
-    pub(in crate::runtime::dispatcher) fn watch_busy(&mut self, generation: Gen) {
+    pub(in crate::dispatcher) fn watch_busy(&mut self, generation: Gen) {
         let Some(live) = self.live.get(&generation) else { return };
         if let Some(saved) = live.notified().and_then(|notified| notified.drained.as_deref()) {
             self.busy.restore_drain(generation, saved);
@@ -197,7 +197,7 @@ impl Dispatcher {
     }
 
     /// Takes the result of a probe. A probe without an answer leaves the last answer in effect.
-    pub(in crate::runtime::dispatcher) fn handle_busy_answer(
+    pub(in crate::dispatcher) fn handle_busy_answer(
         &mut self,
         generation: Gen,
         answer: Result<bool, String>,
@@ -294,7 +294,8 @@ impl Dispatcher {
         // A service that is listed as making no progress has had its `max` twice, unless a drain
         // may yet help.
         let is_overdue = watched.overdue_from.is_some_and(|from| {
-            crate::os::clock::now() >= from + crate::record::analysis::condition::PROBLEM_AFTER
+            woodward_host::os::clock::now()
+                >= from + woodward_host::record::analysis::condition::PROBLEM_AFTER
         });
         let is_stuck = is_overdue && watched.busy.drain.is_none();
 

@@ -2,22 +2,22 @@
 //!
 //! Stopping the dependents of a service may take long enough for its next work to begin. The engine
 //! has decided on the stop by then, so the signal waits at a
-//! [gate](crate::runtime::dispatcher::gates).
+//! [gate](crate::dispatcher::gates).
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::is_within;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::StableSort;
 
 use super::PendingOperation;
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::is_within;
-use crate::runtime::dispatcher::gates::{Ending, Gate};
-use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
-use crate::runtime::probes::busy::wait::{Service, Wait};
-use crate::util::sort::StableSort;
+use crate::dispatcher::gates::{Ending, Gate};
+use crate::dispatcher::{Dispatcher, ShutdownState};
+use crate::probes::busy::wait::{Service, Wait};
 
 /// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the
 /// service.
@@ -48,7 +48,7 @@ impl PendingOperation {
 
 impl Dispatcher {
     /// Returns the latest end of the wait, if the signal for a generation would interrupt work.
-    pub(in crate::runtime::dispatcher) fn await_idle(&mut self, generation: Gen) -> Option<Time> {
+    pub(in crate::dispatcher) fn await_idle(&mut self, generation: Gen) -> Option<Time> {
         self.report_unannounced_stop(generation);
         if self.busy.operations.is_empty() || self.cannot_wait(generation) {
             return None;
@@ -71,7 +71,7 @@ impl Dispatcher {
 
     /// Probes a busy service again in a shutdown, because its work often ends with the stop of its
     /// clients. Returns until when the signal may wait for the answer.
-    pub(in crate::runtime::dispatcher) fn await_probe(
+    pub(in crate::dispatcher) fn await_probe(
         &mut self,
         generation: Gen,
         ending: Ending,
@@ -95,7 +95,7 @@ impl Dispatcher {
     }
 
     /// Records that the signal which a generation is about to get interrupts its work, if it does.
-    pub(in crate::runtime::dispatcher) fn report_cut_work(&mut self, generation: Gen) {
+    pub(in crate::dispatcher) fn report_cut_work(&mut self, generation: Gen) {
         let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else {
             return;
         };

@@ -12,11 +12,11 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use woodward_host::os::clock;
+use woodward_model::plan::ChildPath;
 
 use super::Context;
 use super::run::RunState;
-use crate::os::clock;
-use crate::plan::ChildPath;
 
 fn must_stop(state: &RunState) -> bool {
     state.stop || state.abort
@@ -70,7 +70,7 @@ impl Wake for Unpark {
 }
 
 /// Blocks this thread on a future that needs no runtime. Returns `None` after `timeout`.
-pub(crate) fn block_on<F: Future>(future: F, timeout: Duration) -> Option<F::Output> {
+pub fn block_on<F: Future>(future: F, timeout: Duration) -> Option<F::Output> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut future = pin!(tokio::task::coop::unconstrained(future));
     let deadline = clock::precise().saturating_add(timeout);

@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use woodward_host::os::own_process::library_thread::{ThreadSpawner, spawn_or_drop};
+use woodward_host::record::format::is_within;
+use woodward_model::util::sync::Locked;
 
 use super::{Body, CHECK_PREFIX, CheckFn, Tasks, describe_panic};
-use crate::os::own_process::library_thread::{ThreadSpawner, spawn_or_drop};
-use crate::record::format::is_within;
-use crate::util::sync::Locked;
 
 const THREAD_NAME: &str = "woodward-drop";
 
@@ -89,7 +89,7 @@ impl Disposer {
 impl Tasks {
     /// Gives destructors the caller's signal mask, working directory and umask, until the result is
     /// dropped.
-    pub(crate) fn start_spawner(&self) -> io::Result<Arc<ThreadSpawner>> {
+    pub fn start_spawner(&self) -> io::Result<Arc<ThreadSpawner>> {
         let spawner = Arc::new(ThreadSpawner::start(THREAD_NAME)?);
         let _ = self.0.spawner.set(Arc::downgrade(&spawner));
         Ok(spawner)
@@ -101,13 +101,13 @@ impl Tasks {
         Disposer { path: path.into(), disposals: self.0.disposals.clone(), runtime, spawner }
     }
 
-    pub(in crate::runtime) fn isolate_body(&self, path: &str, body: &mut Body) {
+    pub(crate) fn isolate_body(&self, path: &str, body: &mut Body) {
         let isolated =
             Isolated { value: Some(Box::new(body.clone())), disposer: self.disposer(path) };
         *body = Arc::new(move |context| isolated.get::<Body>()(context));
     }
 
-    pub(in crate::runtime) fn isolate_check(&self, name: &str, check: &mut CheckFn) {
+    pub(crate) fn isolate_check(&self, name: &str, check: &mut CheckFn) {
         let path = name.rsplit_once(CHECK_PREFIX).map_or(name, |(path, _)| path);
         let isolated =
             Isolated { value: Some(Box::new(check.clone())), disposer: self.disposer(path) };
@@ -115,7 +115,7 @@ impl Tasks {
     }
 
     /// Makes the registered functions safe to drop on the supervision thread.
-    pub(crate) fn isolate_functions(&self) {
+    pub fn isolate_functions(&self) {
         for (path, body) in self.0.bodies.locked().iter_mut() {
             self.isolate_body(path, body);
         }
@@ -125,7 +125,7 @@ impl Tasks {
     }
 
     /// Drops the registered functions and the host, either of which may refer to this registry.
-    pub(crate) fn release_functions(&self) {
+    pub fn release_functions(&self) {
         self.0.bodies.locked().clear();
         self.0.checks.locked().clear();
         self.0.host.locked().take();
@@ -140,7 +140,7 @@ impl Tasks {
 
     /// Waits until no value of a child at or below `top` is being dropped. `None` stands for all
     /// values.
-    pub(crate) async fn disposed(&self, top: Option<&str>) {
+    pub async fn disposed(&self, top: Option<&str>) {
         let is_awaited = |path: &Arc<str>| top.is_none_or(|top| is_within(path, top));
         // This cannot fail, because the registry is a sender.
         let _ =

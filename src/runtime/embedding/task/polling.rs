@@ -12,9 +12,10 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{Boxed, boxed};
+
 use super::{Context, Tasks, describe_panic};
-use crate::util::sync::Locked;
-use crate::util::task::{Boxed, boxed};
 
 /// The number of futures of one run that are being polled.
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ impl PolledChecks {
 
 impl Context {
     /// Runs a future as a part of this task: in its span, and with a panic as an error.
-    pub(crate) async fn supervise<T, E: From<String>>(
+    pub async fn supervise<T, E: From<String>>(
         &self,
         future: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -69,7 +70,7 @@ impl Context {
 impl Tasks {
     /// Resolves when the program's runtime has not run a new task for `time`, and the child at
     /// `path` is not to blame for that.
-    pub(in crate::runtime) async fn runtime_blocked(&self, path: &str, time: Duration) {
+    pub(crate) async fn runtime_blocked(&self, path: &str, time: Duration) {
         loop {
             let ping = self.spawn(boxed(async {}));
             tokio::time::sleep(time.max(Duration::from_millis(1))).await;

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
 
 use super::polling::Polls;
 use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain};
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 /// The state of a run, which its worker, its future and its threads share.
 #[derive(Clone, Debug)]
-pub(in crate::runtime) struct Run(watch::Sender<RunState>, Arc<Details>);
+pub(crate) struct Run(watch::Sender<RunState>, Arc<Details>);
 
 #[derive(Debug, Default)]
 struct Details {
@@ -88,17 +88,17 @@ impl Run {
     }
 
     /// Waits until the future has been dropped and all threads have returned.
-    pub(in crate::runtime) async fn over(&self) {
+    pub(crate) async fn over(&self) {
         self.until(RunState::is_over).await;
     }
 
     /// Notes that a start waits for this run, and returns whether it is the first to do so.
-    pub(in crate::runtime) fn begin_wait(&self) -> bool {
+    pub(crate) fn begin_wait(&self) -> bool {
         self.0.send_if_modified(|state| !std::mem::replace(&mut state.was_awaited, true))
     }
 
     /// Returns whether this is the run of an actor.
-    pub(in crate::runtime) fn is_actor(&self) -> bool {
+    pub(crate) fn is_actor(&self) -> bool {
         self.state().defers_abort
     }
 }
@@ -150,12 +150,12 @@ pub(super) struct Runs(Mutex<HashMap<Arc<str>, Run>>);
 
 impl Tasks {
     /// Returns the run of `path` that is not over yet, if there is one.
-    pub(in crate::runtime) fn unfinished_run(&self, path: &str) -> Option<Run> {
+    pub(crate) fn unfinished_run(&self, path: &str) -> Option<Run> {
         self.0.runs.0.locked().get(path).filter(|run| !run.state().is_over()).cloned()
     }
 
     /// Returns the paths of the tasks that have received a stop request and are still running.
-    pub(crate) fn lingering(&self) -> Vec<Arc<str>> {
+    pub fn lingering(&self) -> Vec<Arc<str>> {
         let lingers = |state: RunState| (state.stop || state.abort) && !state.is_over();
         let runs = self.0.runs.0.locked();
         runs.iter().filter(|(_, run)| lingers(run.state())).map(|(path, _)| path.clone()).collect()
@@ -163,13 +163,13 @@ impl Tasks {
 
     /// Returns whether the future of any task still exists. After the end of the tree, that means
     /// that it blocks a thread of the program's runtime.
-    pub(crate) fn has_futures(&self) -> bool {
+    pub fn has_futures(&self) -> bool {
         self.0.runs.0.locked().values().any(|run| run.state().has_future)
     }
 
     /// Requests all tasks to stop and waits for them. This is for a tree that has lost its
     /// supervision.
-    pub(crate) async fn stop_all(&self) {
+    pub async fn stop_all(&self) {
         let runs: Vec<Run> = self.0.runs.0.locked().values().cloned().collect();
         for run in &runs {
             run.change(|state| state.stop = true);
@@ -189,7 +189,7 @@ impl Tasks {
 }
 
 /// How a task has exited.
-pub(in crate::runtime) enum TaskExit {
+pub(crate) enum TaskExit {
     /// It returned `Ok` on its own.
     Done,
     /// It returned `Ok` after a request to stop.
@@ -200,20 +200,20 @@ pub(in crate::runtime) enum TaskExit {
 
 /// The handle that stops or aborts a running task.
 #[derive(Clone, Debug)]
-pub(in crate::runtime) struct TaskHandle {
+pub(crate) struct TaskHandle {
     run: Run,
     abort: AbortHandle,
 }
 
 impl TaskHandle {
     /// Requests the task to stop, which resolves [`Context::stopped`].
-    pub(in crate::runtime) fn request_stop(&self) {
+    pub(crate) fn request_stop(&self) {
         self.run.change(|state| state.stop = true);
     }
 
     /// Drops the task's future at its next `.await`, unless the task has
     /// [deferred](Context::defer_abort) that.
-    pub(in crate::runtime) fn abort(&self) {
+    pub(crate) fn abort(&self) {
         // The request comes first, so that a task that defers the abort at this moment finds it.
         self.run.change(|state| state.abort = true);
         if !self.run.state().defers_abort {
@@ -222,14 +222,14 @@ impl TaskHandle {
     }
 
     /// Returns whether the future has been dropped and all threads have returned.
-    pub(in crate::runtime) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.run.state().is_over()
     }
 }
 
 /// Starts a task. `on_exit` is called once, when the run is over, or when its threads have
 /// outlasted its future by `thread_timeout`.
-pub(in crate::runtime) fn start(
+pub(crate) fn start(
     tasks: &Tasks,
     body: Body,
     identity: TaskIdentity,

@@ -1,9 +1,9 @@
 //! Futures that a task spawns, and that belong to its run.
 
 use tokio::task::AbortHandle;
+use woodward_model::util::task::{Boxed, boxed};
 
 use super::Context;
-use crate::util::task::{Boxed, boxed};
 
 impl Context {
     /// Spawns a subtask, such as a timer or the handler of a connection.

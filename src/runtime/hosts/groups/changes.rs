@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::runtime::apply::{Applier, Refused};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_model::plan::Plan;
+
+use crate::apply::{Applier, Refused};
 
 /// How the cluster takes part in an apply.
-pub(crate) trait Review: Send + Sync {
+pub trait Review: Send + Sync {
     /// Returns why the `proposed` trees cannot replace the `running` trees of the same names.
     fn check(&self, running: &[Arc<Plan>], proposed: &[Arc<Plan>]) -> Result<(), String>;
 
@@ -20,11 +21,11 @@ pub(crate) trait Review: Send + Sync {
 }
 
 /// See [`Review::finish`].
-pub(crate) type Notes<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<String>> + Send + 'a>>;
+pub type Notes<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<String>> + Send + 'a>>;
 
 #[cfg(feature = "full")]
 impl super::Groups {
-    pub(crate) fn review_changes_by(&self, review: Box<dyn Review>) {
+    pub fn review_changes_by(&self, review: Box<dyn Review>) {
         self.0.review.get_or_init(|| review);
     }
 }
@@ -32,7 +33,7 @@ impl super::Groups {
 impl Applier<'_> {
     /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply,
     /// before any is changed.
-    pub(in crate::runtime) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
+    pub(crate) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
         let Some(review) = self.runtime.groups.0.review.get() else { return Ok(()) };
         review
             .check(&self.runtime.plan_headers(), proposed)
@@ -41,7 +42,7 @@ impl Applier<'_> {
 
     /// Waits for the changes of `[failover]` since `before`, and records an event for each that is
     /// still pending.
-    pub(in crate::runtime) async fn finish_failover(&self, before: &[Arc<Plan>]) {
+    pub(crate) async fn finish_failover(&self, before: &[Arc<Plan>]) {
         for new in self.runtime.plan_headers() {
             let id = &new.tree.id;
             let Some(old) = before.iter().find(|old| old.tree.id == *id) else { continue };

@@ -8,12 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::clock;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::mounts;
+use woodward_model::util::values::fnv1a;
 
 use super::pending_hooks::{directory, file, write};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::util::mounts;
-use crate::util::values::fnv1a;
 
 const HOOK_EXTENSION: &str = "failed";
 const DISK_EXTENSION: &str = "disk";
@@ -48,19 +48,13 @@ fn files(run: &Path, group: &str, extension: &'static str) -> impl Iterator<Item
 
 fn store(file: &Path, contents: Option<Vec<u8>>) {
     if let Err(error) = write(file, contents) {
-        tracing::warn!(file = %file.display(), %error, "cannot record the result of an after_stop hook");
+        tracing::warn!(target: "woodward::runtime::hosts::groups::failed_hooks", file = %file.display(), %error, "cannot record the result of an after_stop hook");
     }
 }
 
 /// Records why the hook with this index has failed, and the mount point of the `disk` that it
 /// unmounts.
-pub(crate) fn record_failure(
-    run: &Path,
-    path: &str,
-    hook: usize,
-    why: &str,
-    disk: Option<PathBuf>,
-) {
+pub fn record_failure(run: &Path, path: &str, hook: usize, why: &str, disk: Option<PathBuf>) {
     let failure = format!("{path}: {why}");
     store(&hook_file(run, path, hook), Some(format!("{failure}\0{}", boot()).into_bytes()));
 
@@ -71,7 +65,7 @@ pub(crate) fn record_failure(
     }
 }
 
-pub(crate) fn record_success(run: &Path, path: &str, hook: usize) {
+pub fn record_success(run: &Path, path: &str, hook: usize) {
     store(&hook_file(run, path, hook), None);
     review_disks(run, ChildPath::new(path).tree());
 }
@@ -99,7 +93,7 @@ fn review_disks(run: &Path, group: &str) -> Option<String> {
 /// which usually explains the others. The records for whose service and index `is_obsolete` returns
 /// true are removed.
 #[cfg(feature = "full")]
-pub(crate) fn failure(
+pub fn failure(
     run: &Path,
     group: &str,
     is_obsolete: impl Fn(&str, usize) -> bool,
@@ -130,7 +124,7 @@ pub(crate) fn failure(
 }
 
 #[cfg(feature = "full")]
-pub(crate) fn forget(run: &Path, group: &str) {
+pub fn forget(run: &Path, group: &str) {
     for file in files(run, group, HOOK_EXTENSION).chain(files(run, group, DISK_EXTENSION)) {
         store(&file, None);
     }

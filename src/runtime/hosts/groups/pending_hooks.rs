@@ -11,25 +11,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::plan::ChildPath;
-use crate::util::atomic_file;
-use crate::util::values::fnv1a;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::atomic_file;
+use woodward_model::util::values::fnv1a;
 
 /// The hooks that one service has not run yet.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct PendingHooks {
+pub struct PendingHooks {
     pub path: String,
     pub generation: u64,
     pub commands: Vec<Vec<String>>,
     /// The service's environment, which differs from the tree file's for an instance with
     /// arguments.
     #[serde(serialize_with = "without_inherited")]
-    pub environment: Vec<(String, String)>,
+    pub(crate) environment: Vec<(String, String)>,
     /// The group's variables, with the fencing token under which the service ran.
-    pub group_variables: Vec<(String, String)>,
+    pub(crate) group_variables: Vec<(String, String)>,
     /// The service's `shutdown` time.
-    pub shutdown: Option<Duration>,
+    pub(crate) shutdown: Option<Duration>,
 }
 
 /// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan.
@@ -37,7 +36,7 @@ fn without_inherited<S: serde::Serializer>(
     all: &[(String, String)],
     to: S,
 ) -> Result<S::Ok, S::Error> {
-    let own: std::collections::HashSet<_> = crate::os::own_environment().collect();
+    let own: std::collections::HashSet<_> = woodward_host::os::own_environment().collect();
     to.collect_seq(all.iter().filter(|variable| !own.contains(*variable)))
 }
 
@@ -47,7 +46,7 @@ impl PendingHooks {
         let contents =
             (!self.commands.is_empty()).then(|| serde_json::to_vec(self).unwrap_or_default());
         if let Err(error) = write(&file(run, &self.path), contents) {
-            tracing::warn!(path = %self.path, %error, "cannot record the pending after_stop hooks");
+            tracing::warn!(target: "woodward::runtime::hosts::groups::pending_hooks", path = %self.path, %error, "cannot record the pending after_stop hooks");
         }
     }
 }
@@ -78,7 +77,7 @@ impl PendingHooks {
     /// Returns how long the hooks may take together. A service that is killed without a grace
     /// period still gets some time.
     pub fn timeout(&self) -> Duration {
-        self.shutdown.unwrap_or(crate::runtime::apply::HOOK_TIMEOUT).max(Duration::from_secs(5))
+        self.shutdown.unwrap_or(crate::apply::HOOK_TIMEOUT).max(Duration::from_secs(5))
     }
 
     /// Returns one hook as a program called `name` that needs no lease, and the variables to add to
@@ -86,9 +85,9 @@ impl PendingHooks {
     pub fn late_program(
         &self,
         name: &str,
-        worker: &crate::plan::WorkerPlan,
+        worker: &woodward_model::plan::WorkerPlan,
         command: &[String],
-    ) -> (crate::os::Program, Vec<(&'static str, String)>) {
+    ) -> (woodward_host::os::Program, Vec<(&'static str, String)>) {
         let mut environment = std::collections::BTreeMap::new();
         environment.extend(
             worker
@@ -98,7 +97,7 @@ impl PendingHooks {
                 .chain(&self.group_variables)
                 .cloned(),
         );
-        let program = crate::os::Program {
+        let program = woodward_host::os::Program {
             path: name.into(),
             command: command.to_vec(),
             environment: std::sync::Arc::new(environment.into_iter().collect()),
@@ -107,10 +106,10 @@ impl PendingHooks {
             enters_directory_first: worker.has_default_directory,
             directories: Vec::new(),
             directory_mode: None,
-            stdin: crate::plan::Stdin::Null,
+            stdin: woodward_model::plan::Stdin::Null,
             resources: worker.cgroup_limits(),
             sandbox: worker.sandbox.clone(),
-            bound: crate::plan::Bound::No,
+            bound: woodward_model::plan::Bound::No,
         };
 
         let generation = self.generation.to_string();

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::util::atomic_file;
+use woodward_model::util::atomic_file;
 
 /// Returns the path of a group's token file in the run state.
 pub fn place(run: &Path, group: &str) -> PathBuf {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
+use crate::hosts::directory::{Claim, Intent, Offer, Phase};
 
 /// Intents without a new ping lapse after this time. An etcd that hangs neither ends a watch nor
 /// expires an offer.
@@ -13,7 +13,7 @@ pub(super) const LAPSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of one external child.
 #[derive(Clone, Debug, Default)]
-pub(in crate::runtime) struct Dependent {
+pub(crate) struct Dependent {
     /// The operations for which the child's dependents are drained.
     pub intents: Vec<Intent>,
     /// The provider's latest ping, which the claim repeats to show that this host is alive.

@@ -18,5 +18,5 @@ mod provider;
 #[cfg(test)]
 mod tests;
 
-pub(in crate::runtime) use dependent::Dependent;
-pub(in crate::runtime) use provider::{CONFIRM_TIMEOUT, Outcome, Provider, SILENCE_TIMEOUT};
+pub(crate) use dependent::Dependent;
+pub(crate) use provider::{CONFIRM_TIMEOUT, Outcome, Provider, SILENCE_TIMEOUT};

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::record::waits::{AwaitedService, WaitReason};
+use woodward_model::plan::ChildPath;
 
-use crate::plan::ChildPath;
-use crate::record::waits::{AwaitedService, WaitReason};
-use crate::runtime::hosts::directory::{Claim, Intent, Phase};
+use crate::hosts::directory::{Claim, Intent, Phase};
 
 /// A host that has not confirmed an intent or a stop within this time is silent, and is not waited
 /// for.
-pub(in crate::runtime) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// A host that has reported busy services is silent after this time, which is enough to replace its
 /// daemon.
-pub(in crate::runtime) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time that a provider waits for its dependents to stop, once none of them is busy.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Claims do not expire, so the hosts have to answer a ping this often while there is an intent.
@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state of one claimed path.
 #[derive(Clone, Debug, Default)]
-pub(in crate::runtime) struct Provider {
+pub(crate) struct Provider {
     /// The claims by `NODE/CHILD`.
     claimants: BTreeMap<String, Claimant>,
     /// Whether the claims cannot be watched at present.
@@ -60,7 +60,7 @@ struct Stop {
 
 /// The hosts whose dependents had not stopped when the provider's wait ended.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::runtime) struct Outcome {
+pub(crate) struct Outcome {
     pub silent: BTreeSet<String>,
     pub late: BTreeSet<String>,
 }

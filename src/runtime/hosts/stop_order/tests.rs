@@ -2,12 +2,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::record::waits::AwaitedService;
 
 use super::dependent::LAPSE_TIMEOUT;
 use super::provider::{SILENCE_TIMEOUT, STOP_TIMEOUT};
 use super::{CONFIRM_TIMEOUT, Dependent, Outcome, Provider};
-use crate::record::waits::AwaitedService;
-use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
+use crate::hosts::directory::{Claim, Intent, Offer, Phase};
 
 const START: Time = Time(10_000);
 const HOSTS: [&str; 2] = ["dv01/manager", "dv02/manager"];

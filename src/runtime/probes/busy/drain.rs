@@ -15,13 +15,13 @@ use woodward_engine::Time;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Command {
+pub(crate) enum Command {
     Drain,
     Resume,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(in crate::runtime) enum Drain {
+pub(crate) enum Drain {
     /// The process accepts work.
     #[default]
     Working,
@@ -43,7 +43,7 @@ pub(in crate::runtime) enum Drain {
 /// What the next daemon needs to resume a process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct SavedDrain {
+pub(crate) struct SavedDrain {
     /// Whether the latest command was a `drain` that succeeded.
     pub is_complete: bool,
     /// The `resume` command, which an apply may remove from the plan while it is still needed.

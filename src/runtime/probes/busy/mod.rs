@@ -8,14 +8,14 @@
 //! service. `dispatcher/busy` connects them.
 //!
 //! The dispatcher also saves the waits in the state log and publishes their list
-//! (`record/waits.rs`), and `tools/operations/own_wait.rs` reconnects a command to its wait.
+//! (`record/waits.rs`), and `commands/operations/own_wait.rs` reconnects a command to its wait.
 //! Applies wait in `runtime/changes/deferral.rs`, handovers in `cluster/deferral.rs`, and rolling
 //! restarts in the engine.
 
-pub(in crate::runtime) mod drain;
-pub(in crate::runtime) mod probe;
+pub(crate) mod drain;
+pub(crate) mod probe;
 mod resumption;
-pub(in crate::runtime) mod wait;
+pub(crate) mod wait;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,22 +23,22 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use woodward_engine::Verb;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_host::record::waits::{OpenWait, WaitKind};
+use woodward_model::util::report::{Code, Failure};
 
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::record::waits::{OpenWait, WaitKind};
-use crate::runtime::changes::SavedChange;
-use crate::runtime::dispatcher::inbox::{Inbox, Input};
-use crate::runtime::hosts::directory::Intent;
-use crate::runtime::{Closed, Handle, Who};
-use crate::util::report::{Code, Failure};
+use crate::changes::SavedChange;
+use crate::dispatcher::inbox::{Inbox, Input};
+use crate::hosts::directory::Intent;
+use crate::{Closed, Handle, Who};
 use wait::Wait;
 
 /// A planned operation that may interrupt services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Operation {
+pub enum Operation {
     Restart {
         only: bool,
     },
@@ -79,7 +79,7 @@ pub(crate) enum Operation {
 
 /// An operation, the path that it was requested for, and its requester.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Interruption {
+pub struct Interruption {
     pub operation: Operation,
     pub path: String,
     pub who: Who,
@@ -87,7 +87,7 @@ pub(crate) struct Interruption {
 
 /// What an operation would do if it were requested now.
 #[derive(Default)]
-pub(crate) struct WaitPreview {
+pub struct WaitPreview {
     /// The running children that it would stop.
     #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no dry run"))]
     pub stops: Vec<String>,
@@ -97,7 +97,7 @@ pub(crate) struct WaitPreview {
 
 impl Handle {
     /// Returns what an operation on `path` would stop and wait for. It changes nothing.
-    pub(crate) async fn preview_wait(&self, operation: Operation, path: &str) -> WaitPreview {
+    pub async fn preview_wait(&self, operation: Operation, path: &str) -> WaitPreview {
         let (answer, answered) = oneshot::channel();
         let interruption = Interruption { operation, path: path.to_owned(), who: Who::default() };
         self.inbox.post(Input::PreviewWait(Box::new(interruption), answer));
@@ -115,7 +115,7 @@ impl Operation {
 
     /// Returns the operation that a request to the engine stands for, if busy services matter to
     /// it.
-    pub(crate) fn of(verb: &Verb) -> Option<Operation> {
+    pub fn of(verb: &Verb) -> Option<Operation> {
         match *verb {
             Verb::Restart { only } => Some(Operation::Restart { only }),
             Verb::Stop { .. } => Some(Operation::Stop { save: false }),
@@ -125,11 +125,11 @@ impl Operation {
     }
 
     /// Returns whether this is an operator's `restart` or `stop`.
-    pub(in crate::runtime) fn is_command(&self) -> bool {
+    pub(crate) fn is_command(&self) -> bool {
         matches!(self, Operation::Restart { .. } | Operation::Stop { .. })
     }
 
-    pub(in crate::runtime) fn kind(&self) -> WaitKind {
+    pub(crate) fn kind(&self) -> WaitKind {
         match self {
             Operation::Restart { .. } | Operation::Recycle(_) => WaitKind::Restart,
             Operation::Stop { .. } => WaitKind::Stop,
@@ -145,7 +145,7 @@ impl Operation {
 
 impl Interruption {
     /// Returns whether both request the same operation, regardless of the requester.
-    pub(in crate::runtime) fn repeats(&self, other: &Interruption) -> bool {
+    pub(crate) fn repeats(&self, other: &Interruption) -> bool {
         self.path == other.path && self.operation == other.operation
     }
 }
@@ -171,7 +171,7 @@ impl fmt::Display for Interruption {
 
 /// An operation as it is saved for the next daemon.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(in crate::runtime) struct SavedWait {
+pub(crate) struct SavedWait {
     pub interruption: Interruption,
     pub wait: Wait,
     /// Earlier releases save none of the following fields.
@@ -189,7 +189,7 @@ pub(in crate::runtime) struct SavedWait {
 
 /// What was known when an operation was permitted to begin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(in crate::runtime) struct Proceeding {
+pub(crate) struct Proceeding {
     /// The time on the monotonic clock.
     pub since: u64,
     /// The paths that it stops, including those that were not running.
@@ -201,20 +201,20 @@ pub(in crate::runtime) struct Proceeding {
 /// The saved operations that the next daemon must not request again.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct SavedOperations {
+pub(crate) struct SavedOperations {
     pub under_way: Vec<SavedWait>,
     pub ended: Vec<OpenWait>,
 }
 
 /// How an operator ends a wait.
-pub(crate) enum Decision {
+pub enum Decision {
     /// The operation is given up for this reason.
     Cancel(String),
     GoAhead(Who),
 }
 
 /// A message about a deferred operation.
-pub(crate) enum Update {
+pub enum Update {
     /// An event for the client: a service delays the operation, or its `max` has expired.
     Event(FactLine),
     /// The last update. The operation may continue, or must be given up for this reason.
@@ -223,7 +223,7 @@ pub(crate) enum Update {
 
 /// A message to the dispatcher.
 #[allow(clippy::large_enum_variant, reason = "the whole request is boxed")]
-pub(in crate::runtime) enum Request {
+pub(crate) enum Request {
     /// Waits for the busy services, unless `now` is set. A known `id` continues the wait that has
     /// it.
     Defer {
@@ -243,11 +243,11 @@ pub(in crate::runtime) enum Request {
 
 /// The dispatcher's end of a [`Deferral`]. Each update has the ID of the operation, if that is
 /// being tracked.
-pub(in crate::runtime) type Updates = mpsc::UnboundedSender<(Update, Option<String>)>;
+pub(crate) type Updates = mpsc::UnboundedSender<(Update, Option<String>)>;
 
 /// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has
 /// carried the operation out, because the services stay drained and protected for that long.
-pub(crate) struct Deferral {
+pub struct Deferral {
     updates: mpsc::UnboundedReceiver<(Update, Option<String>)>,
     id: Option<String>,
     inbox: Inbox,
@@ -256,11 +256,11 @@ pub(crate) struct Deferral {
 
 impl Deferral {
     /// Returns the ID of the operation, which is known from the first update on.
-    pub(crate) fn id(&self) -> Option<&str> {
+    pub fn id(&self) -> Option<&str> {
         self.id.as_deref()
     }
 
-    pub(crate) async fn next(&mut self) -> Update {
+    pub async fn next(&mut self) -> Update {
         let (update, id) = self.updates.recv().await.unzip();
         self.id = id.flatten();
         let update = update.unwrap_or(Update::Over(Err(Cancellation::Stopping)));
@@ -269,7 +269,7 @@ impl Deferral {
     }
 
     /// Waits until the operation may continue. The error says why it must not.
-    pub(crate) async fn over(&mut self) -> Result<(), Cancellation> {
+    pub async fn over(&mut self) -> Result<(), Cancellation> {
         loop {
             if let Update::Over(result) = self.next().await {
                 return result;
@@ -289,7 +289,7 @@ impl Drop for Deferral {
 
 /// Why a deferred operation does not take place.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Cancellation {
+pub enum Cancellation {
     #[error("the daemon is stopping")]
     Stopping,
     /// Any other reason, as a clause.
@@ -299,7 +299,7 @@ pub(crate) enum Cancellation {
 
 impl Cancellation {
     /// Decodes the `error` of a wait that has ended, which is stored and served as text.
-    pub(in crate::runtime) fn of_ended_wait(error: String) -> Cancellation {
+    pub(crate) fn of_ended_wait(error: String) -> Cancellation {
         if error == Cancellation::Stopping.to_string() {
             Cancellation::Stopping
         } else {
@@ -311,13 +311,13 @@ impl Cancellation {
 impl Handle {
     /// Announces an operation, which must not begin before the result is over. With `now`, it does
     /// not wait, but still supersedes earlier operations.
-    pub(crate) fn defer(&self, interruption: Interruption, now: bool) -> Deferral {
+    pub fn defer(&self, interruption: Interruption, now: bool) -> Deferral {
         self.defer_again(interruption, now, None)
     }
 
     /// Like [`Handle::defer`], for an operation that has run a lengthy preparation since its
     /// `earlier` wait. Both waits share one `max`.
-    pub(crate) fn defer_again(
+    pub fn defer_again(
         &self,
         interruption: Interruption,
         now: bool,
@@ -329,7 +329,7 @@ impl Handle {
 
     /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait
     /// continues.
-    pub(crate) fn defer_with_id(
+    pub fn defer_with_id(
         &self,
         interruption: Interruption,
         now: bool,
@@ -342,7 +342,7 @@ impl Handle {
 
     /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent
     /// on another host.
-    pub(crate) fn trees_with_busy(&self) -> Vec<std::sync::Arc<str>> {
+    pub fn trees_with_busy(&self) -> Vec<std::sync::Arc<str>> {
         let plans = self.plans.load();
         let directory = self.directory.borrow();
         let with_busy = plans.iter().filter(|plan| {
@@ -353,12 +353,12 @@ impl Handle {
     }
 
     /// Returns the operations that busy services are delaying.
-    pub(crate) fn open_waits(&self) -> Vec<OpenWait> {
+    pub fn open_waits(&self) -> Vec<OpenWait> {
         self.waits.borrow().iter().filter(|wait| wait.is_delayed()).cloned().collect()
     }
 
     /// Returns the wait with this ID, even if it has ended lately.
-    pub(crate) fn find_wait(&self, id: &str) -> Result<OpenWait, Failure> {
+    pub fn find_wait(&self, id: &str) -> Result<OpenWait, Failure> {
         self.waits
             .borrow()
             .iter()
@@ -368,7 +368,7 @@ impl Handle {
     }
 
     /// Waits for the end of the operation with this ID. The error says why it did not take place.
-    pub(crate) async fn operation_over(&self, id: &str) -> Result<(), Cancellation> {
+    pub async fn operation_over(&self, id: &str) -> Result<(), Cancellation> {
         let is_over = |all: &Vec<OpenWait>| all.iter().all(|wait| wait.id != id || wait.is_over());
         // The handle itself keeps the channel open.
         let _ = self.waits.subscribe().wait_for(is_over).await;
@@ -381,7 +381,7 @@ impl Handle {
     }
 
     /// Cancels a waiting operation or lets it go ahead, and returns what has become of it.
-    pub(crate) async fn end_wait(&self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
+    pub async fn end_wait(&self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
         let (answer, result) = oneshot::channel();
         self.inbox.post(Input::Busy(Box::new(Request::End {
             id: id.to_owned(),
@@ -393,16 +393,16 @@ impl Handle {
     }
 }
 
-pub(crate) fn no_such_wait(id: &str) -> Failure {
+pub fn no_such_wait(id: &str) -> Failure {
     Failure::usage(format!("cannot find the wait {id:?}: it has ended, or never existed"))
         .hint("list the waits with woodward waits")
 }
 
 /// Returns the event for an operation that has waited and does not take place.
-pub(in crate::runtime) fn cancelled(id: &str, interruption: &Interruption, why: &str) -> FactLine {
+pub(crate) fn cancelled(id: &str, interruption: &Interruption, why: &str) -> FactLine {
     let text = format!("{interruption} no longer waits: {why}");
     FactLine::plain(
-        crate::os::clock::wall(),
+        woodward_host::os::clock::wall(),
         0,
         &interruption.path,
         0,

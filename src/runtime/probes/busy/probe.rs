@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use woodward_host::os::clock;
+use woodward_host::record::format::span;
+use woodward_model::plan::{Busy, Probe};
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::task::spawn;
 
-use crate::os::clock;
-use crate::plan::{Busy, Probe};
-use crate::record::format::span;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::worker::{WorkerEvent, WorkerState, probe_busy};
-use crate::util::input::hang::Task;
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Input;
+use crate::worker::{WorkerEvent, WorkerState, probe_busy};
 
 /// The pause between two looks at a file while an operation waits for a gap in the service's work.
 const FILE_PAUSE: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_FACTOR: u32 = 4;
 
 /// The task that probes one service. Dropping it stops the task.
-pub(in crate::runtime) struct Prober {
+pub(crate) struct Prober {
     _task: Task,
     requests: Arc<Requests>,
 }

@@ -2,16 +2,16 @@
 
 use tokio::sync::oneshot;
 use woodward_engine::Verb;
+use woodward_model::util::task::spawn;
 
 use super::{Interruption, Operation, Request, cancelled};
-use crate::runtime::Handle;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::util::task::spawn;
+use crate::Handle;
+use crate::dispatcher::inbox::Input;
 
 impl Handle {
     /// Requests the operations again, which keep their IDs and deadlines. The engine and the
     /// cluster repeat their own operations.
-    pub(in crate::runtime) async fn resume_deferred(self) {
+    pub(crate) async fn resume_deferred(self) {
         let (answer, restored) = oneshot::channel();
         self.inbox.post(Input::Busy(Box::new(Request::Restored(answer))));
 

@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
-
-use crate::util::sort::CollectMap;
+use woodward_model::util::sort::CollectMap;
 
 /// A running service that the operation would interrupt.
 #[derive(Clone, Debug)]
-pub(in crate::runtime) struct Service {
+pub(crate) struct Service {
     pub path: Arc<str>,
     pub generation: u64,
     pub max: Duration,
@@ -38,7 +37,7 @@ pub(in crate::runtime) struct Service {
 /// The state of one waiting operation. The next daemon continues with the part that is serialized.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct Wait {
+pub(crate) struct Wait {
     /// When the operation was requested, on the monotonic clock.
     since: u64,
     /// The generation of each service that has delayed the operation and has not been idle since.
@@ -57,7 +56,7 @@ pub(in crate::runtime) struct Wait {
 
 /// The result of a step. Services are given by their index.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::runtime) struct Step {
+pub(crate) struct Step {
     /// The services that are busy or, unless the wait is blocked, that must be probed now. The
     /// operation continues if there are none.
     pub awaited: Vec<usize>,

@@ -7,13 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_model::plan::{Check, Probe};
+use woodward_model::util::task::spawn;
+
 use super::{LATE_AFTER, Watched};
-use crate::os::clock;
-use crate::plan::{Check, Probe};
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::probes::readiness::NotReady;
-use crate::runtime::worker::{WorkerEvent, WorkerState, is_docker_answering};
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Input;
+use crate::probes::readiness::NotReady;
+use crate::worker::{WorkerEvent, WorkerState, is_docker_answering};
 
 /// The engine gets as long to answer as the check had, within these bounds.
 const MIN_QUERY_TIME: Duration = Duration::from_secs(2);

@@ -7,20 +7,20 @@
 use std::sync::Arc;
 
 use tokio::time::sleep;
+use woodward_host::record::view::HealthRecord;
+use woodward_model::plan::probe_options::MemoryMark;
+use woodward_model::util::task::spawn_blocking;
+use woodward_model::util::values::quantities::show_size;
 
 use super::OwnedTask;
-use crate::plan::probe_options::MemoryMark;
-use crate::record::view::HealthRecord;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::worker::{WorkerEvent, WorkerState};
-use crate::util::task::spawn_blocking;
-use crate::util::values::quantities::show_size;
+use crate::dispatcher::inbox::Input;
+use crate::worker::{WorkerEvent, WorkerState};
 
 /// The state of one generation's memory mark.
-pub(in crate::runtime) struct MemoryWatch {
-    pub(in crate::runtime) mark: MemoryMark,
+pub(crate) struct MemoryWatch {
+    pub(crate) mark: MemoryMark,
     /// The results, for a service that has no other health check.
-    pub(in crate::runtime) record: HealthRecord,
+    pub(crate) record: HealthRecord,
     /// The number of consecutive readings above the mark.
     above: u32,
     _readings: OwnedTask,
@@ -28,7 +28,7 @@ pub(in crate::runtime) struct MemoryWatch {
 
 impl MemoryWatch {
     /// Starts sending readings to the dispatcher.
-    pub(in crate::runtime) fn start(worker: &Arc<WorkerState>, mark: MemoryMark) -> MemoryWatch {
+    pub(crate) fn start(worker: &Arc<WorkerState>, mark: MemoryMark) -> MemoryWatch {
         let worker = worker.clone();
         let readings = OwnedTask::spawn(async move {
             sleep(mark.start_after).await;
@@ -50,7 +50,7 @@ impl MemoryWatch {
     }
 
     /// Counts a reading, and describes it if it is above the mark.
-    pub(in crate::runtime) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
+    pub(crate) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
         match bytes {
             // This is not a failed check, because a service that fails its checks cannot be busy.
             Some(bytes) if bytes > self.mark.bytes => {
@@ -68,7 +68,7 @@ impl MemoryWatch {
     }
 
     /// Returns whether the service has been above its mark for long enough.
-    pub(in crate::runtime) fn is_exceeded(&self) -> bool {
+    pub(crate) fn is_exceeded(&self) -> bool {
         self.above >= self.mark.misses
     }
 }

@@ -23,12 +23,12 @@
 //!   before it.
 
 mod docker;
-pub(in crate::runtime) mod memory;
-pub(crate) mod outage;
+pub(crate) mod memory;
+pub mod outage;
 mod recheck;
 mod schedule;
 mod starved;
-pub(crate) mod watch;
+pub mod watch;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -37,36 +37,36 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Engine, Gen, Input as EngineInput, PathId, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::rfc3339;
+use woodward_host::record::view::{Failure, HealthRecord};
+use woodward_model::plan::{Check, Health};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::spawn;
 
 use super::readiness::{LastObservation, NotReady, still_fresh};
-use crate::os::clock;
-use crate::plan::{Check, Health};
-use crate::record::events::fact;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::rfc3339;
-use crate::record::view::{Failure, HealthRecord};
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::plans::running_plan::WorkerRef;
-use crate::runtime::worker::{ProbeStart, WorkerEvent, WorkerState, probe_health};
-use crate::util::secrets::hide;
-use crate::util::sort::StableSort;
-use crate::util::task::spawn;
+use crate::dispatcher::inbox::Input;
+use crate::plans::running_plan::WorkerRef;
+use crate::worker::{ProbeStart, WorkerEvent, WorkerState, probe_health};
 use outage::DependencyOutage;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 
 /// If a deadline is handled later than this, the delay is blamed on woodward and not on the
 /// service. It is ten times the longest wait for a CPU that a hundred tasks share.
-pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
+pub const LATE_AFTER: Duration = Duration::from_secs(1);
 
 /// The reason that is recorded when a service declares itself unhealthy.
-pub(in crate::runtime) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
+pub(crate) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
 
 /// A task that is cancelled when its owner is dropped.
-pub(in crate::runtime) struct OwnedTask(AbortHandle);
+pub(crate) struct OwnedTask(AbortHandle);
 
 impl OwnedTask {
-    pub(in crate::runtime) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> OwnedTask {
+    pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> OwnedTask {
         OwnedTask(spawn(task).abort_handle())
     }
 }
@@ -79,7 +79,7 @@ impl Drop for OwnedTask {
 
 /// A watchdog message from a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum WatchdogMessage {
+pub(crate) enum WatchdogMessage {
     /// `WATCHDOG=1`.
     Alive,
     /// `WATCHDOG=trigger`.
@@ -106,7 +106,7 @@ fn effective_check(
 
 /// The health check state that is shared by all services.
 #[derive(Default)]
-pub(in crate::runtime) struct HealthMonitor {
+pub(crate) struct HealthMonitor {
     schedule: Schedule,
     /// The paths that are not up, each with the time since when. A child that is stopping may
     /// still work, and has no time yet.
@@ -120,7 +120,7 @@ pub(in crate::runtime) struct HealthMonitor {
     /// The paths that have just excused a failed check of a dependent.
     excusing: Vec<PathId>,
     /// What the engine has yet to be told about the checks.
-    pub(in crate::runtime) for_engine: Vec<EngineInput>,
+    pub(crate) for_engine: Vec<EngineInput>,
     /// The number of watches started so far, which determines the phase of the next one.
     watches_started: u32,
     /// The secrets of the latest watch. The watches of a tree share them.
@@ -129,7 +129,7 @@ pub(in crate::runtime) struct HealthMonitor {
 
 /// What has preceded the start of a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum PreviousRun {
+pub(crate) enum PreviousRun {
     /// There was none, or it has not failed.
     Fine,
     Failed,
@@ -138,7 +138,7 @@ pub(in crate::runtime) enum PreviousRun {
 }
 
 /// The health check state of one generation.
-pub(in crate::runtime) struct Watched {
+pub(crate) struct Watched {
     watch: Watch,
     path: PathId,
     /// The plan that `health` came from. It is compared with the plan of a later apply.
@@ -149,10 +149,10 @@ pub(in crate::runtime) struct Watched {
     /// The latest check after whose failure the Docker Engine was queried.
     docker_queried_for: Option<u32>,
     /// The last observation of the file, for a check of a file's age.
-    pub(in crate::runtime) last_observation: LastObservation,
+    pub(crate) last_observation: LastObservation,
     /// The dependency because of which the checks were suspended.
     waited_for: String,
-    pub(in crate::runtime) health_record: HealthRecord,
+    pub(crate) health_record: HealthRecord,
 }
 
 impl Drop for Watched {
@@ -163,7 +163,7 @@ impl Drop for Watched {
 
 /// A result of a health check step that the dispatcher must act on.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Outcome {
+pub(crate) enum Outcome {
     /// An event to record, with its kind and text.
     Fact(EventKind, String),
     /// The service is unhealthy, for this reason.
@@ -176,12 +176,12 @@ pub(in crate::runtime) enum Outcome {
 
 impl HealthMonitor {
     /// Returns when the next check or deadline is due.
-    pub(in crate::runtime) fn next_due(&self) -> Option<Time> {
+    pub(crate) fn next_due(&self) -> Option<Time> {
         self.schedule.first()
     }
 
     /// Records that a path is down in the state of `row`, or that it is up.
-    pub(in crate::runtime) fn set_down(&mut self, path: PathId, row: Option<&Row>) {
+    pub(crate) fn set_down(&mut self, path: PathId, row: Option<&Row>) {
         let Some(row) = row else {
             self.down.remove(&path);
             return;
@@ -194,31 +194,31 @@ impl HealthMonitor {
     }
 
     /// Forgets a path that no longer exists.
-    pub(in crate::runtime) fn forget(&mut self, path: PathId) {
+    pub(crate) fn forget(&mut self, path: PathId) {
         self.down.remove(&path);
         self.failing.remove(&path);
     }
 
     /// Continues with a path whose checks have failed under an earlier daemon.
-    pub(in crate::runtime) fn inherit_failure(&mut self, path: PathId, since: Time) {
+    pub(crate) fn inherit_failure(&mut self, path: PathId, since: Time) {
         self.failing.entry(path).or_insert(since);
     }
 
     /// Notes that a child has failed, which may be the first sign that one of its dependencies has.
-    pub(in crate::runtime) fn suspect_dependencies_of(&mut self, path: PathId) {
+    pub(crate) fn suspect_dependencies_of(&mut self, path: PathId) {
         if self.next_due().is_some() && self.suspicious.last() != Some(&path) {
             self.suspicious.push(path);
         }
     }
 
     /// Returns everything that the children which have failed since the last call rely on.
-    pub(in crate::runtime) fn take_suspects(&mut self, engine: &Engine) -> HashSet<PathId> {
+    pub(crate) fn take_suspects(&mut self, engine: &Engine) -> HashSet<PathId> {
         self.suspicious.drain(..).flat_map(|path| engine.relies_on(path)).collect()
     }
 
     /// Brings the next check of a service forward, if it is at or below one of `suspects`. The
     /// checks of a service that is failing keep their pace, so that this hastens no restart.
-    pub(in crate::runtime) fn check_early(
+    pub(crate) fn check_early(
         &mut self,
         engine: &Engine,
         suspects: &HashSet<PathId>,
@@ -239,7 +239,7 @@ impl HealthMonitor {
     }
 
     /// Returns the services that fail their checks while a dependent or a due job waits for them.
-    pub(in crate::runtime) fn take_awaited<'a>(
+    pub(crate) fn take_awaited<'a>(
         &mut self,
         engine: &Engine,
         awaited_by_jobs: impl Iterator<Item = &'a str>,
@@ -255,7 +255,7 @@ impl HealthMonitor {
     }
 
     /// Repeats the failed check of a service within seconds.
-    pub(in crate::runtime) fn recheck_soon(&mut self, generation: Gen, watched: &mut Watched) {
+    pub(crate) fn recheck_soon(&mut self, generation: Gen, watched: &mut Watched) {
         let at = watched.watch.next_due();
         watched.watch.recheck_soon();
         self.schedule.set(generation, Some(at), Some(watched.watch.next_due()));
@@ -263,7 +263,7 @@ impl HealthMonitor {
 
     /// Notes whether a service works for its dependents, and tells the engine unless the engine
     /// knows that already.
-    pub(in crate::runtime) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
+    pub(crate) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
         let was_checking = self.checking.remove(&path);
         let was_failing = if has_passed {
             self.failing.remove(&path).is_some()
@@ -278,11 +278,7 @@ impl HealthMonitor {
     }
 
     /// Returns a dependency of `path` that has failed its last health check.
-    pub(in crate::runtime) fn failing_dependency(
-        &self,
-        engine: &Engine,
-        path: PathId,
-    ) -> Option<PathId> {
+    pub(crate) fn failing_dependency(&self, engine: &Engine, path: PathId) -> Option<PathId> {
         dependencies_among(engine, path, &mut self.failing.keys().copied())
             .iter()
             .map(|&(id, _)| id)
@@ -291,7 +287,7 @@ impl HealthMonitor {
 
     /// Returns whether a dependency of `path` is being checked because one of its dependents has
     /// failed.
-    pub(in crate::runtime) fn is_checking_dependency(&self, engine: &Engine, path: PathId) -> bool {
+    pub(crate) fn is_checking_dependency(&self, engine: &Engine, path: PathId) -> bool {
         !dependencies_among(engine, path, &mut self.checking.iter().copied()).is_empty()
     }
 
@@ -344,7 +340,7 @@ impl HealthMonitor {
     /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced`
     /// is the watchdog interval that the service has set, and `secrets` are masked in failure
     /// messages.
-    pub(in crate::runtime) fn start_watch(
+    pub(crate) fn start_watch(
         &mut self,
         generation: Gen,
         (path, ready, previous): (PathId, Time, PreviousRun),
@@ -385,20 +381,20 @@ impl HealthMonitor {
     }
 
     /// Stops monitoring a generation.
-    pub(in crate::runtime) fn stop_watch(&mut self, generation: Gen, watched: &Watched) {
+    pub(crate) fn stop_watch(&mut self, generation: Gen, watched: &Watched) {
         self.schedule.set(generation, Some(watched.watch.next_due()), None);
         self.checking.remove(&watched.path);
     }
 
     /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late
     /// in handling it.
-    pub(in crate::runtime) fn pop_due(&mut self, now: Time) -> Option<(Gen, bool)> {
+    pub(crate) fn pop_due(&mut self, now: Time) -> Option<(Gen, bool)> {
         let (at, generation) = self.schedule.pop_due(now)?;
         Some((generation, now.since(at) > LATE_AFTER))
     }
 
     /// Handles a generation that [`HealthMonitor::pop_due`] has returned.
-    pub(in crate::runtime) fn handle_due(
+    pub(crate) fn handle_due(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
@@ -436,7 +432,7 @@ impl HealthMonitor {
 
     /// Forgets the misses of a service, and delays its next check until a working service would
     /// pass it.
-    pub(in crate::runtime) fn postpone(&mut self, generation: Gen, watched: &mut Watched) {
+    pub(crate) fn postpone(&mut self, generation: Gen, watched: &mut Watched) {
         let delay = match watched.health.check {
             Check::Fresh { max_age, .. } => max_age.max(watched.health.start_after),
             _ => watched.health.start_after,
@@ -454,7 +450,7 @@ impl HealthMonitor {
     }
 
     /// Handles the result of check number `n`.
-    pub(in crate::runtime) fn handle_result(
+    pub(crate) fn handle_result(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
@@ -487,7 +483,7 @@ impl HealthMonitor {
     }
 
     /// Handles a watchdog message from the service.
-    pub(in crate::runtime) fn handle_watchdog(
+    pub(crate) fn handle_watchdog(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
@@ -632,31 +628,32 @@ impl HealthMonitor {
 impl Watched {
     /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is
     /// restarted for that.
-    pub(in crate::runtime) fn is_unhealthy(&self) -> bool {
+    pub(crate) fn is_unhealthy(&self) -> bool {
         let misses = if self.has_watchdog() { 1 } else { self.health.misses };
         let rounds = if self.health_record.now().starved.is_some() { 2 } else { 1 };
         self.health_record.failing() >= misses.saturating_mul(rounds).max(1)
     }
 
     /// Returns whether a dependency or a hold excuses its failed checks.
-    pub(in crate::runtime) fn is_excused(&self, engine: &Engine) -> bool {
+    pub(crate) fn is_excused(&self, engine: &Engine) -> bool {
         self.watch.is_suspended() || is_held(engine, self.path)
     }
 
     /// Returns whether the health check is a watchdog.
-    pub(in crate::runtime) fn has_watchdog(&self) -> bool {
+    pub(crate) fn has_watchdog(&self) -> bool {
         matches!(self.health.check, Check::Watchdog(_))
     }
 
     /// Returns whether `plan` has the health check that this watch was started with.
-    pub(in crate::runtime) fn matches_plan(&self, plan: &WorkerRef) -> bool {
+    pub(crate) fn matches_plan(&self, plan: &WorkerRef) -> bool {
         self.plan.health == plan.health && self.plan.probing().has_same_health(plan.probing())
     }
 
     /// Keeps a probe command from timing out because it has waited for the keeper. Returns `None`
     /// unless the check has been given more time or has been dropped.
     fn excuse_late_probe(&mut self, worker: &WorkerState) -> Option<Vec<Outcome>> {
-        let is_command = matches!(self.health.check, Check::Probe(crate::plan::Probe::Exec(_)));
+        let is_command =
+            matches!(self.health.check, Check::Probe(woodward_model::plan::Probe::Exec(_)));
         if !is_command {
             return None;
         }
@@ -673,7 +670,7 @@ impl Watched {
 
     /// Continues with a service that was unhealthy before this watch began. `reported` is the
     /// failure that has been reported, if any.
-    pub(in crate::runtime) fn continue_failing(&mut self, since: Time, reported: Option<&str>) {
+    pub(crate) fn continue_failing(&mut self, since: Time, reported: Option<&str>) {
         self.watch.continue_episode(since, reported.is_some());
 
         if let Some(why) = reported {
@@ -682,7 +679,7 @@ impl Watched {
         }
     }
 
-    pub(in crate::runtime) fn unhealthy_since(&self) -> Option<Time> {
+    pub(crate) fn unhealthy_since(&self) -> Option<Time> {
         self.watch.unhealthy_since()
     }
 
@@ -739,7 +736,7 @@ impl Watched {
 }
 
 /// Returns whether a path is at or below a hold.
-pub(in crate::runtime) fn is_held(engine: &Engine, path: PathId) -> bool {
+pub(crate) fn is_held(engine: &Engine, path: PathId) -> bool {
     std::iter::successors(engine.row(path), |row| engine.row(row.parent?))
         .any(|row| row.hold.is_some())
 }
@@ -769,7 +766,7 @@ fn dependencies_among(
 
 /// Prefixes the reason for a failed check with the probe, as in
 /// `tcp 127.0.0.1:3201: connection refused`.
-pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
+pub fn describe_failure(health: &Health, why: &str) -> String {
     let what = match &health.check {
         Check::Probe(probe) if probe.closure() == Some("health") => return why.to_owned(),
         Check::Probe(probe) => fact::probe(probe),
@@ -811,15 +808,17 @@ fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHan
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::plan::Probe;
+
     use super::*;
-    use crate::plan::Probe;
 
     #[test]
     fn skipping_a_check_clears_the_failing_mark() {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         let text = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n";
         std::fs::write(file.path(), text).expect("it can be written");
-        let mut plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
+        let mut plan =
+            woodward_model::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
         let mut monitor = HealthMonitor::default();
         let path = PathId(1);
         let plan = WorkerRef::new(plan.workers.remove(0));

@@ -14,14 +14,14 @@ pub(super) const INDEPENDENT_AFTER: Duration = Duration::from_secs(60);
 
 /// The dependencies of a service that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DependencyOutage {
+pub struct DependencyOutage {
     /// When the last of them went down.
-    pub(crate) since: Time,
+    pub since: Time,
     /// Whether a restart of the service would have to wait for one of them, or would be counted.
-    pub(crate) blocks_start: bool,
+    pub blocks_start: bool,
     /// Whether one of them fails its health check without a hold. It may still work in part, and
     /// its own problem announces it.
-    pub(crate) is_unhealthy: bool,
+    pub is_unhealthy: bool,
 }
 
 /// What the checks of one generation have shown.

@@ -21,7 +21,7 @@
 
 use std::time::Duration;
 
-use crate::os::cgroups::pressure::{Pressure, Source};
+use woodward_host::os::cgroups::pressure::{Pressure, Source};
 
 /// The time constant of Linux's `avg10`, in seconds.
 const DECAY: f64 = 10.0;

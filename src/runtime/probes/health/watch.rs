@@ -31,14 +31,14 @@
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::cgroups::pressure::Pressure;
+use woodward_host::record::format::span;
+use woodward_model::plan::{Check, Health};
 
 use super::outage::{Blame, DependencyOutage, Evidence, INDEPENDENT_AFTER};
 use super::recheck::{LONGEST_PAUSE, Recheck};
 use super::schedule::Phase;
 use super::starved::starved;
-use crate::os::cgroups::pressure::Pressure;
-use crate::plan::{Check, Health};
-use crate::record::format::span;
 
 /// How long after its timeout a response is still accepted.
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
@@ -83,7 +83,7 @@ impl Settings {
 }
 
 /// The health state machine of one generation.
-pub(crate) struct Watch {
+pub struct Watch {
     settings: Settings,
 
     // The schedule.
@@ -127,21 +127,21 @@ enum State {
 /// The inputs of one step of a [`Watch`]: the time, the state of the service's dependencies, and
 /// the pressure on it.
 #[derive(Clone, Copy)]
-pub(crate) struct StepContext<'a> {
-    pub(crate) now: Time,
+pub struct StepContext<'a> {
+    pub now: Time,
     /// The dependencies that are down, if there are any.
-    pub(crate) dependency_down: Option<DependencyOutage>,
+    pub dependency_down: Option<DependencyOutage>,
     /// Whether a dependency may turn out to be down, because of its health checks.
-    pub(crate) dependency_failing: bool,
+    pub dependency_failing: bool,
     /// Whether the daemon is handling this deadline late.
-    pub(crate) late: bool,
+    pub late: bool,
     /// Reads the current pressure on the service.
-    pub(crate) pressure: &'a dyn Fn() -> Pressure,
+    pub pressure: &'a dyn Fn() -> Pressure,
 }
 
 /// An action or result that a step of the watch produces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum WatchAction {
+pub enum WatchAction {
     /// Start check number n.
     StartCheck(u32),
     /// Cancel the running check.
@@ -171,7 +171,7 @@ pub(crate) enum WatchAction {
 impl Watch {
     /// Creates the watch for a service that has just become ready. `n` numbers the watches of this
     /// daemon and sets the phase.
-    pub(crate) fn new(health: &Health, n: u32, now: Time) -> Watch {
+    pub fn new(health: &Health, n: u32, now: Time) -> Watch {
         let phase = Phase::nth(n);
         let from = now + health.start_after;
         let settings = Settings::new(health);
@@ -238,13 +238,13 @@ impl Watch {
     }
 
     /// Forgets since when the service has been failing, because that time is excused.
-    pub(crate) fn forget_episode(&mut self) {
+    pub fn forget_episode(&mut self) {
         self.episode = None;
         self.evidence.is_at_fault = false;
     }
 
     /// Returns the start of the episode, once it has enough misses for a verdict.
-    pub(crate) fn unhealthy_since(&self) -> Option<Time> {
+    pub fn unhealthy_since(&self) -> Option<Time> {
         self.episode.filter(|(_, count)| *count >= self.settings.misses).map(|(since, _)| since)
     }
 
@@ -271,7 +271,7 @@ impl Watch {
     }
 
     /// Sets the interval from the start of a failed check to the start of the next one.
-    pub(crate) fn retrying(mut self, retry_every: Option<Duration>) -> Watch {
+    pub fn retrying(mut self, retry_every: Option<Duration>) -> Watch {
         self.settings.retry_every = retry_every;
         self
     }
@@ -283,7 +283,7 @@ impl Watch {
     }
 
     /// Returns when [`Watch::handle_due`] must be called next.
-    pub(crate) fn next_due(&self) -> Time {
+    pub fn next_due(&self) -> Time {
         match self.state {
             State::Waiting(at) => self.recheck.map_or(at, |recheck| recheck.due.min(at)),
             State::Checking { until, .. } => until,
@@ -311,7 +311,7 @@ impl Watch {
 
     /// Returns whether checks have failed since the last success, unless they are suspended.
     #[cfg(any(test, feature = "full"))]
-    pub(crate) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         (self.missed > 0 || self.grace_used) && !self.suspended
     }
 
@@ -321,7 +321,7 @@ impl Watch {
     }
 
     /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
-    pub(crate) fn handle_due(&mut self, context: &StepContext<'_>) -> Vec<WatchAction> {
+    pub fn handle_due(&mut self, context: &StepContext<'_>) -> Vec<WatchAction> {
         if let State::Waiting(regular) = self.state {
             let is_recheck = self.next_due() < regular;
             if self.settings.watchdog.is_none() {
@@ -392,7 +392,7 @@ impl Watch {
     }
 
     /// Handles the result of check number `n`. The result of a check that has timed out is ignored.
-    pub(crate) fn handle_result(
+    pub fn handle_result(
         &mut self,
         n: u32,
         answer: Result<(), String>,
@@ -449,7 +449,7 @@ impl Watch {
 
     /// Handles a check that woodward could not run. It never leads to a restart, and the next one
     /// runs on schedule.
-    pub(crate) fn check_not_run(&mut self, n: u32, now: Time) -> Option<WatchAction> {
+    pub fn check_not_run(&mut self, n: u32, now: Time) -> Option<WatchAction> {
         if self.running_check() != Some(n) {
             return None;
         }
@@ -651,9 +651,10 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::os::cgroups::pressure::Source;
+    use woodward_model::plan::Probe;
+
     use super::*;
-    use crate::os::cgroups::pressure::Source;
-    use crate::plan::Probe;
 
     const IDLE: Pressure =
         Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 };
@@ -797,13 +798,14 @@ mod tests {
 
         /// The time that is left for starting the new process.
         const RESTART: Duration = Duration::from_millis(500);
-        let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("supervisors/grid.toml");
-        let plan = crate::tree::load(&file, &Default::default()).expect("it is a tree").0;
+        let file =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../supervisors/grid.toml");
+        let plan = woodward_model::tree::load(&file, &Default::default()).expect("it is a tree").0;
 
         let mut supervisors = vec![&plan.tree.root];
         let mut checked = 0;
         while let Some(supervisor) = supervisors.pop() {
-            let children = crate::plan::outline::children(supervisor);
+            let children = woodward_model::plan::outline::children(supervisor);
             for (child, group) in children.iter().zip((0..).map(supervisor.restart_groups())) {
                 let spec = match &child.kind {
                     Kind::Worker(spec) => spec,

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
+use woodward_model::util::task::boxed;
 
 use super::{NotReady, corba_call, net};
-use crate::util::task::boxed;
 
 /// GIOP message types.
 const LOCATE_REQUEST: u8 = 3;

@@ -19,8 +19,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use tokio::io::unix::AsyncFd;
-
-use crate::util::task::spawn_blocking;
+use woodward_model::util::task::spawn_blocking;
 
 /// A device counts as present once nothing on its path has changed for this long. udev sets
 /// permissions and replaces links after the node has appeared, and a loose plug comes and goes
@@ -33,7 +32,7 @@ const MAX_LINKS: usize = 40;
 
 /// What the watch has found out.
 #[derive(Debug)]
-pub(crate) enum DeviceEvent {
+pub enum DeviceEvent {
     /// The device is not there yet, for this reason.
     Absent(String),
     /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by
@@ -47,7 +46,7 @@ pub(crate) enum DeviceEvent {
 
 /// Reports on the device at `path` until it has been present and is gone. `known` is the identity
 /// that was last reported.
-pub(crate) async fn watch(path: PathBuf, mut known: Option<String>, report: impl Fn(DeviceEvent)) {
+pub async fn watch(path: PathBuf, mut known: Option<String>, report: impl Fn(DeviceEvent)) {
     loop {
         match follow(&path, &mut known, &report).await {
             Ok(how) => return report(DeviceEvent::Gone(how)),
@@ -138,7 +137,7 @@ struct Watcher {
 impl Watcher {
     fn new() -> io::Result<Watcher> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let readable = crate::os::own_process::run_state::watch_readable(
+        let readable = woodward_host::os::own_process::run_state::watch_readable(
             inotify.as_fd().try_clone_to_owned()?,
         )?;
         Ok(Watcher { inotify: Arc::new(inotify), readable, names: Vec::new() })

@@ -14,13 +14,13 @@ use std::time::Duration;
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::OwnedMutexGuard;
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::format::about;
+use woodward_model::safe_path;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
 
 use super::NotReady;
-use crate::os::clock;
-use crate::record::format::about;
-use crate::safe_path;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 
 /// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;
@@ -78,11 +78,11 @@ pub(crate) async fn file_exists(path: &Path) -> io::Result<bool> {
 /// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds.
 /// It is `None` if there is no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FileStamp(Option<(u64, u64, u64, i128, i128)>);
+pub struct FileStamp(Option<(u64, u64, u64, i128, i128)>);
 
 impl FileStamp {
     /// The stamp of a path that does not exist.
-    pub(crate) const MISSING: FileStamp = FileStamp(None);
+    pub const MISSING: FileStamp = FileStamp(None);
 
     /// Returns the current stamp of `path`.
     pub(crate) async fn read(path: &Path) -> FileStamp {
@@ -109,7 +109,7 @@ impl FileStamp {
 
     /// Returns the current stamp of `path`, for callers that may block.
     #[cfg(feature = "full")]
-    pub(crate) fn read_blocking(path: &Path) -> FileStamp {
+    pub fn read_blocking(path: &Path) -> FileStamp {
         FileStamp::from(safe_path::metadata(path))
     }
 
@@ -130,11 +130,7 @@ impl FileStamp {
 
 /// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains`
 /// if that is given.
-pub(crate) async fn file(
-    path: &Path,
-    before: FileStamp,
-    contains: Option<&str>,
-) -> Result<(), NotReady> {
+pub async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
     let now = match access_path(path, safe_path::metadata).await {
         Err(error) if safe_path::is_refusal(&error) => {
             return Err(NotReady::from_io_error(path.display(), &error));
@@ -166,7 +162,7 @@ pub(crate) async fn file(
 /// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix
 /// epoch.
 #[cfg(feature = "full")]
-pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
+pub async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
     let file = access_path(path, safe_path::metadata).await;
     let file = file.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let second = u64::try_from(file.ctime()).unwrap_or(0);
@@ -183,7 +179,7 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 
 /// The previous observation of a file that must be written regularly.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LastObservation(Arc<Mutex<Option<Observation>>>);
+pub struct LastObservation(Arc<Mutex<Option<Observation>>>);
 
 impl LastObservation {
     /// Returns the age that the file had, if it has been observed.
@@ -219,11 +215,11 @@ impl Observation {
     }
 }
 
-#[cfg(all(test, feature = "full"))]
+#[cfg(all(any(test, feature = "testing"), feature = "full"))]
 impl LastObservation {
     /// Simulates a forward jump of the wall clock since the last observation. The test must
     /// backdate the file by the same amount.
-    pub(crate) fn set_forward(&self, by: Duration) {
+    pub fn set_forward(&self, by: Duration) {
         let mut last = self.0.lock().unwrap();
         *last = last.map(|last| Observation {
             written: last.written - by,
@@ -234,7 +230,7 @@ impl LastObservation {
 }
 
 /// Succeeds if the file at `path` was last written at most `max_age` ago.
-pub(crate) async fn still_fresh(
+pub async fn still_fresh(
     path: &Path,
     max_age: Duration,
     last: &LastObservation,

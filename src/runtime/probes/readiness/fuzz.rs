@@ -5,11 +5,11 @@ use std::io::Cursor;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::{Builder, Runtime};
 
-pub(crate) use super::http::fuzz::http_reply;
+pub use super::http::fuzz::http_reply;
 use super::{corba_call, corbaloc};
 
 /// Checks that only a complete LocateReply yields a status, however it is split into packets.
-pub(crate) fn giop_reply(data: &[u8]) {
+pub fn giop_reply(data: &[u8]) {
     let read =
         |at| block_on(corbaloc::read_reply(in_two_packets(data, at))).map_err(|error| error.kind());
     let status = read(0);

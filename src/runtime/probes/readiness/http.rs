@@ -1,18 +1,18 @@
 //! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the
 //! small build has no other.
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzz;
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use woodward_model::plan::probe_options::HttpOptions;
+use woodward_model::util::secrets::is_secret_header;
+use woodward_model::util::task::spawn;
 
 use super::{NotReady, net};
-use crate::plan::probe_options::HttpOptions;
-use crate::util::secrets::is_secret_header;
-use crate::util::task::spawn;
 
 /// The longest response head that is read.
 const MAX_HEAD: usize = 32 << 10;

@@ -10,13 +10,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-
-use crate::net::renewed::Reloadable;
-use crate::net::tls::real::describe_handshake_error;
-use crate::net::tls::{Files, Tls};
-use crate::plan::probe_options::HttpOptions;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
+use woodward_host::net::renewed::Reloadable;
+use woodward_host::net::tls::real::describe_handshake_error;
+use woodward_host::net::tls::{Files, Tls};
+use woodward_model::plan::probe_options::HttpOptions;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
 
 /// A client, or `None` until its CAs have been read. The lock is held while they are read for the
 /// first time.
@@ -67,7 +66,7 @@ async fn verifying_client(ca_file: &Option<PathBuf>) -> io::Result<Arc<Reloadabl
     // The thread keeps the lock if the probe times out, so a hung file system blocks only one
     // thread.
     let opened = spawn_blocking(move || {
-        let warn = |why: &str| tracing::warn!("{why}");
+        let warn = |why: &str| tracing::warn!(target: "woodward::runtime::probes::readiness::https", "{why}");
         let client = Reloadable::open(files.all(), warn, move || {
             Tls::open(&files).map(Tls::without_resumption)
         });

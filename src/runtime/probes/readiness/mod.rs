@@ -10,10 +10,10 @@
 
 mod corba_call;
 mod corbaloc;
-pub(crate) mod device;
-mod file;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+pub mod device;
+pub mod file;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod http;
 #[cfg(all(feature = "full", feature = "tls"))]
 mod https;
@@ -22,40 +22,40 @@ mod net;
 use std::future::Future;
 use std::time::Duration;
 
-use crate::plan::Probe;
-use crate::plan::probe_options::ConfiguredProbe;
-use crate::util::values::durations::span;
-
 use corbaloc::corbaloc;
 pub(crate) use file::file_exists;
 #[cfg(feature = "full")]
-pub(crate) use file::written_since;
-pub(crate) use file::{FileStamp, LastObservation, file, still_fresh};
+pub use file::written_since;
+pub use file::{FileStamp, LastObservation, file, still_fresh};
 pub(crate) use http::has_status;
 use http::http;
-pub(crate) use net::{newline, published_port};
+pub use net::newline;
+pub(crate) use net::published_port;
 use net::{tcp, unix};
+use woodward_model::plan::Probe;
+use woodward_model::plan::probe_options::ConfiguredProbe;
+use woodward_model::util::values::durations::span;
 
 /// The delay after the first attempt.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest delay between two attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The timeout of an attempt that connects to a socket or reads a file.
-pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of one run of a probe command.
-pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why an attempt failed, such as `127.0.0.1:3201: connection refused`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NotReady {
-    pub(crate) why: String,
+pub struct NotReady {
+    pub why: String,
     /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure
     /// says nothing about the service.
-    pub(crate) is_inconclusive: bool,
+    pub is_inconclusive: bool,
 }
 
 impl NotReady {
-    pub(crate) fn new(why: impl Into<String>) -> NotReady {
+    pub fn new(why: impl Into<String>) -> NotReady {
         NotReady { why: why.into(), is_inconclusive: false }
     }
 
@@ -91,10 +91,10 @@ pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
 }
 
 /// Returns the `host:port` that a probe connects to, if there is exactly one.
-pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
+pub fn probed_address(probe: &Probe) -> Option<String> {
     match probe {
         Probe::Tcp(address) => Some(address.clone()),
-        Probe::Http { url, .. } => crate::tree::service::addresses::of_url(url),
+        Probe::Http { url, .. } => woodward_model::tree::service::addresses::of_url(url),
         Probe::Corbaloc(reference) => {
             let (mut addresses, _) = corbaloc::parse(reference)?;
             if addresses.len() == 1 { addresses.pop() } else { None }
@@ -104,7 +104,7 @@ pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
 }
 
 /// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
-pub(crate) async fn try_network_probe(probe: ConfiguredProbe<'_>) -> Option<Result<(), NotReady>> {
+pub async fn try_network_probe(probe: ConfiguredProbe<'_>) -> Option<Result<(), NotReady>> {
     Some(match probe.kind {
         Probe::Tcp(address) => tcp(address).await,
         Probe::Unix(path) => unix(path).await,
@@ -121,7 +121,7 @@ pub(crate) async fn try_network_probe(probe: ConfiguredProbe<'_>) -> Option<Resu
 
 /// Repeats `attempt` until it succeeds, with the timeout `within` for each. `on_failure` is called
 /// whenever the reason for the failure changes.
-pub(crate) async fn poll_until_ready<F>(
+pub async fn poll_until_ready<F>(
     within: Duration,
     mut attempt: impl FnMut() -> F,
     mut on_failure: impl FnMut(&NotReady),

@@ -7,11 +7,11 @@ use std::path::Path;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, sockopt};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
+use woodward_host::os::process::container::{Wrapped, wrapped_by};
+use woodward_model::safe_path;
+use woodward_model::util::input::hang;
 
 use super::NotReady;
-use crate::os::process::container::{Wrapped, wrapped_by};
-use crate::safe_path;
-use crate::util::input::hang;
 
 /// Succeeds if a TCP connection to `host:port` is accepted.
 pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
@@ -112,7 +112,7 @@ pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
 }
 
 /// Resolves when a newline has been read. It never resolves if the writer closes without one.
-pub(crate) async fn newline(mut from: impl tokio::io::AsyncRead + Unpin) {
+pub async fn newline(mut from: impl tokio::io::AsyncRead + Unpin) {
     let mut buffer = [0; 256];
     loop {
         match from.read(&mut buffer).await {
@@ -178,7 +178,7 @@ mod tests {
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         assert_eq!(
             unix(&path).await,
             Err(NotReady::new(format!("{}: connection refused", path.display())))

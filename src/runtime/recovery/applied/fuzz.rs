@@ -2,12 +2,13 @@
 //!
 //! The trees are not planned, because that looks up programs, directories and users on the host.
 
+use woodward_model::util::values::encoding::{from_path, to_path};
+
 use super::{Applied, Snapshot};
-use crate::util::values::encoding::{from_path, to_path};
 
 /// Checks that the copy survives a round trip, that it yields the files that it has, and that
 /// removing a tree affects no other tree and leaves nothing behind.
-pub(crate) fn applied_copy(json: &[u8]) {
+pub fn applied_copy(json: &[u8]) {
     let Ok(mut applied) = serde_json::from_slice::<Applied>(json) else { return };
     let stored = serde_json::to_vec(&applied).expect("JSON");
     let again: Applied = serde_json::from_slice(&stored).expect("an applied copy");

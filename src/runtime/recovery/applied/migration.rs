@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::tree::syntax::files::{Files, Seen};
+use woodward_model::tree::{self, Options};
+use woodward_model::util::sort::CollectMap;
 
 use super::{Applied, RunEnvironment, Source, files_of, layers};
-use crate::runtime::changes::machine::Undo;
-use crate::runtime::changes::store::Snapshot;
-use crate::tree::syntax::files::{Files, Seen};
-use crate::tree::{self, Options};
-use crate::util::sort::CollectMap;
+use crate::changes::machine::Undo;
+use crate::changes::store::Snapshot;
 
 /// The configuration before the last apply.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl Applied {
 
     /// Returns each tree that the last apply of an earlier release has changed, with its files
     /// before that apply. A tree that it has added has none.
-    pub(in crate::runtime) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
+    pub(crate) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
         let Some(before) = &self.before else { return BTreeMap::new() };
         let mut trees: BTreeMap<_, _> =
             self.sources.iter().map(|source| (source.id.clone(), None)).collect_map();
@@ -58,7 +58,7 @@ impl Applied {
 
     /// Returns the limits before the last change of an earlier release, if that was a
     /// `woodward set`.
-    pub(in crate::runtime) fn legacy_undo_of_limits(&self) -> Option<Undo> {
+    pub(crate) fn legacy_undo_of_limits(&self) -> Option<Undo> {
         let earlier = Applied { seen: self.before.as_ref()?.seen.clone(), ..Applied::default() };
         self.sources.iter().find_map(|source| {
             let layer = earlier.override_layer(&source.file);

@@ -4,7 +4,7 @@ use super::{LogOwner, LogRecord, RestoredState, SavedPath, append_record, replay
 
 /// Replays `data` as a damaged log, and `lines` as intact records. Compacting the result must not
 /// change it.
-pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
+pub fn state_log(data: &[u8], lines: &[&[u8]]) {
     let owner = LogOwner { boot: "b".to_owned(), namespace: 1, keeper: (1, 0) };
     let replay_records = |records: &[LogRecord], tail: &[u8]| -> RestoredState {
         let mut bytes = Vec::new();

@@ -9,13 +9,13 @@ use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::Who;
+use woodward_model::util::{atomic_file, input};
 
 use super::{LogOwner, StateLog};
-use crate::record::Who;
-use crate::util::{atomic_file, input};
 
 /// The stopped paths, each with its operator if that is known.
-pub(in crate::runtime) type KeptStops = BTreeMap<String, Option<Who>>;
+pub(crate) type KeptStops = BTreeMap<String, Option<Who>>;
 
 #[derive(Serialize, Deserialize)]
 struct Contents {
@@ -29,7 +29,7 @@ impl StateLog {
     }
 
     /// Leaves `stops` for the next run.
-    pub(in crate::runtime) fn keep_stops(&self, stops: KeptStops) -> io::Result<()> {
+    pub(crate) fn keep_stops(&self, stops: KeptStops) -> io::Result<()> {
         let Some(file) = self.file_of_stops() else { return Ok(()) };
         if stops.is_empty() {
             return atomic_file::remove_unsynced(&file);
@@ -40,7 +40,7 @@ impl StateLog {
     }
 
     /// Returns the stops that the previous run of this boot has left.
-    pub(in crate::runtime) fn kept_stops(&self) -> KeptStops {
+    pub(crate) fn kept_stops(&self) -> KeptStops {
         let json = self.file_of_stops().and_then(|file| input::read(&file).ok());
         match json.and_then(|json| serde_json::from_slice::<Contents>(&json).ok()) {
             Some(Contents { owner, stops }) if owner.is_valid_for(&self.owner, true) => stops,

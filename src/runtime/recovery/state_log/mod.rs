@@ -24,8 +24,8 @@
 //! failed log never blocks a restart. Supervision continues, and if the daemon then dies, the next
 //! one sees the last successful write.
 
-#[cfg(any(test, fuzzing))]
-pub(in crate::runtime) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod fuzz;
 mod kept_stops;
 mod records;
 
@@ -41,14 +41,14 @@ use crc32fast::hash as crc32;
 use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::task::AbortHandle;
 use woodward_engine::Time;
+use woodward_host::os::own_process::run_state;
+use woodward_host::os::{clock, procfs};
+use woodward_host::record::Record;
+use woodward_model::util::atomic_file;
+use woodward_model::util::task::spawn;
 
-use crate::os::own_process::run_state;
-use crate::os::{clock, procfs};
-use crate::record::Record;
-use crate::util::atomic_file;
-use crate::util::task::spawn;
-pub(in crate::runtime) use kept_stops::KeptStops;
-pub(in crate::runtime) use records::{
+pub(crate) use kept_stops::KeptStops;
+pub(crate) use records::{
     LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath, StopSent,
 };
 
@@ -65,10 +65,10 @@ const MIN_REWRITE_SIZE: u64 = 2 << 20;
 /// used.
 const RESERVE: u64 = 64 << 10;
 /// The delay between a failed write and the next attempt.
-pub(in crate::runtime) const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The open state log.
-pub(in crate::runtime) struct StateLog {
+pub(crate) struct StateLog {
     path: Option<PathBuf>,
     file: Option<File>,
     owner: LogOwner,
@@ -123,25 +123,25 @@ impl LogOwner {
 
 /// The state that results from replaying a log.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::runtime) struct RestoredState {
+pub(crate) struct RestoredState {
     /// The highest generation number in use.
-    pub(in crate::runtime) generation: u64,
+    pub(crate) generation: u64,
     /// The highest incident number in use.
-    pub(in crate::runtime) incident: u64,
+    pub(crate) incident: u64,
     /// The engine's saved state of each path.
-    pub(in crate::runtime) paths: BTreeMap<String, SavedPath>,
+    pub(crate) paths: BTreeMap<String, SavedPath>,
     /// The status annotations of each path.
-    pub(in crate::runtime) annotations: BTreeMap<String, SavedAnnotation>,
+    pub(crate) annotations: BTreeMap<String, SavedAnnotation>,
     /// The trees that have terminated, in the order of termination.
-    pub(in crate::runtime) ends: Vec<(String, SavedEnd)>,
+    pub(crate) ends: Vec<(String, SavedEnd)>,
     /// The state that each service has reported with sd_notify.
-    pub(in crate::runtime) notified: BTreeMap<String, NotifiedState>,
+    pub(crate) notified: BTreeMap<String, NotifiedState>,
     /// What each generation has been sent to make it stop, or `None` if an older release wrote the
     /// log.
-    pub(in crate::runtime) stops: Option<BTreeMap<u64, StopSent>>,
+    pub(crate) stops: Option<BTreeMap<u64, StopSent>>,
     /// The operations that wait for busy services.
-    pub(in crate::runtime) deferred: Vec<crate::runtime::probes::busy::SavedWait>,
-    pub(in crate::runtime) operations: crate::runtime::probes::busy::SavedOperations,
+    pub(crate) deferred: Vec<crate::probes::busy::SavedWait>,
+    pub(crate) operations: crate::probes::busy::SavedOperations,
 }
 
 impl StateLog {
@@ -149,7 +149,7 @@ impl StateLog {
     /// this daemon's keeper, and `found` is whether processes were found running.
     ///
     /// Nothing is written until the first [`StateLog::rewrite`].
-    pub(in crate::runtime) fn open(
+    pub(crate) fn open(
         directory: Option<&Path>,
         keeper: i32,
         found: bool,
@@ -177,7 +177,7 @@ impl StateLog {
     }
 
     /// Sets a damaged log aside and reports it. Call this before the first rewrite.
-    pub(in crate::runtime) fn report_damage(&self, record: &Record) {
+    pub(crate) fn report_damage(&self, record: &Record) {
         if !self.was_damaged {
             return;
         }
@@ -196,13 +196,13 @@ impl StateLog {
     }
 
     /// Returns whether there is a run directory to write to.
-    pub(in crate::runtime) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.path.is_some()
     }
 
     /// Appends a record. Only the first failing write returns an error; later records are dropped
     /// until a rewrite succeeds.
-    pub(in crate::runtime) fn write(&mut self, entry: &LogRecord) -> io::Result<()> {
+    pub(crate) fn write(&mut self, entry: &LogRecord) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         self.buffer.clear();
         append_record(&mut self.buffer, entry)?;
@@ -241,7 +241,7 @@ impl StateLog {
     }
 
     /// Watches the run directory, and calls `call` whenever the log may have been deleted.
-    pub(in crate::runtime) fn watch(&mut self, call: impl Fn() + Send + 'static) {
+    pub(crate) fn watch(&mut self, call: impl Fn() + Send + 'static) {
         let Some(directory) = self.path.as_ref().and_then(|path| path.parent()) else { return };
         let doubtful = self.maybe_removed.clone();
         let watch = run_state::watch(directory.to_owned(), move || {
@@ -252,20 +252,20 @@ impl StateLog {
     }
 
     /// Returns whether the log file has been deleted.
-    pub(in crate::runtime) fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.maybe_removed.swap(false, Ordering::Relaxed)
             && self.file.is_some()
             && self.path.as_ref().is_some_and(|path| !path.exists())
     }
 
     /// Returns whether a write has failed, so that the file is out of date.
-    pub(in crate::runtime) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.failed_at.is_some()
     }
 
     /// Returns whether the log should be rewritten now, because it has grown too large or a write
     /// has failed.
-    pub(in crate::runtime) fn needs_rewrite(&self) -> bool {
+    pub(crate) fn needs_rewrite(&self) -> bool {
         match self.failed_at {
             Some(since) => clock::now().since(since) >= RETRY_DELAY,
             None => self.file.is_some() && self.length > self.rewrite_at,
@@ -274,7 +274,7 @@ impl StateLog {
 
     /// Replaces the log with a single record of the complete state. Returns `true` if this recovers
     /// from a failure. Only the first of consecutive failures returns an error.
-    pub(in crate::runtime) fn rewrite(&mut self, all: &LogRecord) -> io::Result<bool> {
+    pub(crate) fn rewrite(&mut self, all: &LogRecord) -> io::Result<bool> {
         let Some(path) = &self.path else { return Ok(false) };
         let was_lost = self.failed_at.is_some();
         let created = create(path, &self.owner, all).or_else(|error| {
@@ -311,13 +311,13 @@ impl StateLog {
     }
 
     /// Replays the file as it is now. The dispatcher uses this to recover from a panic.
-    pub(in crate::runtime) fn read_back(&self) -> RestoredState {
+    pub(crate) fn read_back(&self) -> RestoredState {
         let bytes = self.path.as_ref().and_then(|path| fs::read(path).ok()).unwrap_or_default();
         replay(&bytes, &self.owner, true)
     }
 
     /// Deletes the log at the end of a run, so that the next run starts fresh.
-    pub(in crate::runtime) fn remove(&mut self) {
+    pub(crate) fn remove(&mut self) {
         // There is nothing left to restore, and a watch that remains would delay the exit of the
         // process.
         if let Some(watcher) = &self.watcher {

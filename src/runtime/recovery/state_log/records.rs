@@ -11,60 +11,60 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::trial::Trial;
 use woodward_engine::view::Hold;
 use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
+use woodward_host::record::Who;
+use woodward_host::record::state::{Cause, cause_text};
 
-use crate::record::Who;
-use crate::record::state::{Cause, cause_text};
-use crate::runtime::probes::busy::drain::SavedDrain;
-use crate::runtime::probes::busy::{SavedOperations, SavedWait};
+use crate::probes::busy::drain::SavedDrain;
+use crate::probes::busy::{SavedOperations, SavedWait};
 
 /// One record of the state log: the changes since the previous record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::runtime) struct LogRecord {
+pub(crate) struct LogRecord {
     /// The highest generation number in use.
     #[serde(rename = "g")]
-    pub(in crate::runtime) generation: u64,
+    pub(crate) generation: u64,
     /// The highest incident number in use.
     #[serde(rename = "i")]
-    pub(in crate::runtime) incident: u64,
+    pub(crate) incident: u64,
     /// The new state of each path that has changed.
     #[serde(rename = "p", default, skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::runtime) paths: Vec<SavedPath>,
+    pub(crate) paths: Vec<SavedPath>,
     /// The paths whose saved state is to be deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::runtime) gone: Vec<String>,
+    pub(crate) gone: Vec<String>,
     /// The status annotations that have changed.
     #[serde(rename = "s", default, skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::runtime) annotations: Vec<SavedAnnotation>,
+    pub(crate) annotations: Vec<SavedAnnotation>,
     /// The trees that have terminated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::runtime) ends: Vec<(String, SavedEnd)>,
+    pub(crate) ends: Vec<(String, SavedEnd)>,
     /// The sd_notify states that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(in crate::runtime) notified: Vec<NotifiedState>,
+    pub(crate) notified: Vec<NotifiedState>,
     /// What generations have been sent to make them stop. The first record of a log has this list
     /// even if it is empty, unless an older release wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) stops: Option<Vec<(u64, StopSent)>>,
+    pub(crate) stops: Option<Vec<(u64, StopSent)>>,
     /// All operations that wait for busy services, if they have changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) deferred: Option<Vec<SavedWait>>,
+    pub(crate) deferred: Option<Vec<SavedWait>>,
     /// The other planned operations. Earlier releases would carry them out again if they were in
     /// `deferred`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) operations: Option<SavedOperations>,
+    pub(crate) operations: Option<SavedOperations>,
 }
 
 /// What a service has been sent to make it stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::runtime) enum StopSent {
+pub(crate) enum StopSent {
     Input,
     Signal,
 }
 
 impl LogRecord {
     /// Returns whether the record contains no changes.
-    pub(in crate::runtime) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
             && self.gone.is_empty()
             && self.annotations.is_empty()
@@ -76,7 +76,7 @@ impl LogRecord {
     }
 
     /// Moves the changes from `later` to the end of this record.
-    pub(in crate::runtime) fn append(&mut self, later: &mut LogRecord) {
+    pub(crate) fn append(&mut self, later: &mut LogRecord) {
         move_to(&mut self.paths, &mut later.paths);
         move_to(&mut self.gone, &mut later.gone);
         move_to(&mut self.annotations, &mut later.annotations);
@@ -90,7 +90,7 @@ impl LogRecord {
     }
 
     /// Empties the record after it has been written.
-    pub(in crate::runtime) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         clear(&mut self.paths);
         clear(&mut self.gone);
         clear(&mut self.annotations);
@@ -124,96 +124,96 @@ fn move_to<T>(list: &mut Vec<T>, later: &mut Vec<T>) {
 /// The lasting state that a generation has reported with sd_notify.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct NotifiedState {
+pub(crate) struct NotifiedState {
     /// The full path of the service.
-    pub(in crate::runtime) path: String,
+    pub(crate) path: String,
     /// The generation that sent the messages.
-    pub(in crate::runtime) generation: u64,
+    pub(crate) generation: u64,
     /// The text of `STATUS=`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) status: Option<String>,
+    pub(crate) status: Option<String>,
     /// `reloading` or `stopping`, if the service has reported that.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) phase: Option<String>,
+    pub(crate) phase: Option<String>,
     /// The value of `X_WOODWARD_BUSY=`.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) busy: bool,
+    pub(crate) busy: bool,
     /// Whether its `busy` probe has found this generation or an earlier one busy.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) seen_busy: bool,
+    pub(crate) seen_busy: bool,
     /// Set from the start of `busy.drain` until `busy.resume` has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) drained: Option<Box<SavedDrain>>,
+    pub(crate) drained: Option<Box<SavedDrain>>,
     /// Since when the service has been busy, and drained, without an excuse, on the monotonic
     /// clock.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) spells: [Option<u64>; 2],
+    pub(crate) spells: [Option<u64>; 2],
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,
     /// For an external child, the life of its provider that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) provider: Option<ProviderLife>,
+    pub(crate) provider: Option<ProviderLife>,
     /// For an external child that waits, whether an operator has stopped its provider.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) provider_stopped: bool,
+    pub(crate) provider_stopped: bool,
     /// For an external child, the appearance of its device that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) device: Option<String>,
+    pub(crate) device: Option<String>,
     /// For an external child, why its provider or device cannot be observed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) unobserved: Option<Box<str>>,
+    pub(crate) unobserved: Option<Box<str>>,
     /// The failure of a health check that only reports, until the check succeeds again.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) reported_failure: Option<String>,
+    pub(crate) reported_failure: Option<String>,
     /// Since when its health checks have not succeeded, on the monotonic clock.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) unhealthy_since: Option<u64>,
+    pub(crate) unhealthy_since: Option<u64>,
     /// The memory use that was reported as above the mark, until it is below again.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) reported_memory: Option<String>,
+    pub(crate) reported_memory: Option<String>,
     /// Whether the processes that the main process left have been sent the stop signal.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) leftovers_signalled: bool,
+    pub(crate) leftovers_signalled: bool,
 }
 
-/// One run of a service on another host. See [`crate::runtime::hosts::directory::Offer`].
+/// One run of a service on another host. See [`crate::hosts::directory::Offer`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct ProviderLife {
-    pub(in crate::runtime) node: String,
-    pub(in crate::runtime) life: String,
-    pub(in crate::runtime) epoch: u64,
+pub(crate) struct ProviderLife {
+    pub(crate) node: String,
+    pub(crate) life: String,
+    pub(crate) epoch: u64,
 }
 
 impl ProviderLife {
     /// Returns whether an offer has named this life. Otherwise it rests on an operator's start
     /// without etcd.
-    pub(in crate::runtime) fn is_identified(&self) -> bool {
+    pub(crate) fn is_identified(&self) -> bool {
         !self.node.is_empty()
     }
 }
 
 impl NotifiedState {
     /// Creates the state of a generation that has reported nothing yet.
-    pub(in crate::runtime) fn new(path: String, generation: u64) -> NotifiedState {
+    pub(crate) fn new(path: String, generation: u64) -> NotifiedState {
         NotifiedState { path, generation, ..NotifiedState::default() }
     }
 
     /// Returns the watchdog interval if the service has changed it. `Some(None)` means that it
     /// turned the watchdog off.
-    pub(in crate::runtime) fn watchdog(&self) -> Option<Option<Duration>> {
+    pub(crate) fn watchdog(&self) -> Option<Option<Duration>> {
         self.watchdog
             .map(|micros| Some(Duration::from_micros(micros)).filter(|time| !time.is_zero()))
     }
 
-    pub(in crate::runtime) fn set_watchdog(&mut self, time: Option<Duration>) {
+    pub(crate) fn set_watchdog(&mut self, time: Option<Duration>) {
         let micros = time.unwrap_or_default().as_micros();
         self.watchdog = Some(u64::try_from(micros).unwrap_or(u64::MAX));
     }
 
     /// Returns whether the service has reported anything that must be saved.
-    pub(in crate::runtime) fn has_content(&self) -> bool {
+    pub(crate) fn has_content(&self) -> bool {
         let texts = [
             &self.status,
             &self.phase,
@@ -234,7 +234,7 @@ impl NotifiedState {
     }
 
     /// Returns the text for the service's status row.
-    pub(in crate::runtime) fn text(&self) -> Option<String> {
+    pub(crate) fn text(&self) -> Option<String> {
         match (&self.phase, &self.status) {
             (Some(phase), Some(status)) => Some(format!("{phase}: {status}")),
             (phase, status) => phase.as_ref().or(status.as_ref()).cloned(),
@@ -244,34 +244,34 @@ impl NotifiedState {
 
 /// The parts of a status row that the engine does not know.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::runtime) struct SavedAnnotation {
+pub(crate) struct SavedAnnotation {
     /// The full path of the child.
-    pub(in crate::runtime) path: String,
+    pub(crate) path: String,
     /// The cause of the last change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) cause: Option<Box<Cause>>,
+    pub(crate) cause: Option<Box<Cause>>,
     /// The start of its outage, on the monotonic clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) failing_since: Option<u64>,
+    pub(crate) failing_since: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) failed_runs: Option<crate::runtime::status::outage::FailedRuns>,
+    pub(crate) failed_runs: Option<crate::status::outage::FailedRuns>,
     /// Whether the dependency that it waits for does not explain its exit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(in crate::runtime) has_failed_by_itself: bool,
+    pub(crate) has_failed_by_itself: bool,
     /// The cause as releases before 0.4 stored it. [`SavedAnnotation::migrated`] converts it.
     #[serde(default, skip_serializing)]
-    pub(in crate::runtime) reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The operator who stopped the child, or else the one who held it. Earlier releases know only
     /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) hand: Option<Who>,
+    pub(crate) hand: Option<Who>,
     /// The operator who held the child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) holder: Option<Box<Who>>,
+    pub(crate) holder: Option<Box<Who>>,
     /// The service for whose failure it was stopped, and when on the monotonic clock, until it is
     /// back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::runtime) stopped_for: Option<(String, u64)>,
+    pub(crate) stopped_for: Option<(String, u64)>,
 }
 
 impl SavedAnnotation {
@@ -289,11 +289,11 @@ impl SavedAnnotation {
 /// The stored form of [`adopt::SavedPath`], plus the arguments of an instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::runtime) struct SavedPath {
+pub(crate) struct SavedPath {
     #[serde(rename = "p")]
-    pub(in crate::runtime) path: String,
+    pub(crate) path: String,
     #[serde(rename = "g", skip_serializing_if = "is_default")]
-    pub(in crate::runtime) generation: u64,
+    pub(crate) generation: u64,
     /// `Some` if the child is held. The inner value is the end of the hold.
     #[serde(skip_serializing_if = "is_default", with = "nested")]
     hold: Option<Option<u64>>,
@@ -321,7 +321,7 @@ pub(in crate::runtime) struct SavedPath {
     child: Option<ChildRecord>,
     /// The names and values of an instance's arguments.
     #[serde(skip_serializing_if = "is_default")]
-    pub(in crate::runtime) arguments: Vec<(String, String)>,
+    pub(crate) arguments: Vec<(String, String)>,
     /// `None` unless an apply or an operator has started it recently.
     #[serde(skip_serializing_if = "is_default")]
     trial: Option<SavedTrial>,
@@ -419,7 +419,7 @@ macro_rules! same {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
-        pub(in crate::runtime) enum $name { $($variant),* }
+        pub(crate) enum $name { $($variant),* }
 
         impl From<$engine> for $name {
             fn from(value: $engine) -> $name {
@@ -444,7 +444,7 @@ same!(
 /// The stored form of [`Exit`].
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::runtime) enum SavedExit {
+pub(crate) enum SavedExit {
     Code(i32),
     Signal(i32),
     Reason(SavedReason),
@@ -454,7 +454,7 @@ pub(in crate::runtime) enum SavedExit {
 /// The stored form of [`TreeEnd`].
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::runtime) enum SavedEnd {
+pub(crate) enum SavedEnd {
     Stopped,
     Essential(SavedExit),
     GaveUp,
@@ -472,11 +472,14 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 mod nested {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub fn serialize<S: Serializer>(value: &Option<Option<u64>>, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        value: &Option<Option<u64>>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         value.flatten().serialize(to)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<Option<u64>>, D::Error> {
         Option::deserialize(from).map(Some)
@@ -490,7 +493,7 @@ same! {
 
 impl SavedPath {
     /// Converts the engine's saved state of a path.
-    pub(in crate::runtime) fn from_engine(
+    pub(crate) fn from_engine(
         saved: adopt::SavedPath,
         arguments: Vec<(String, String)>,
     ) -> SavedPath {
@@ -519,11 +522,11 @@ impl SavedPath {
     }
 
     /// Adds its trial, which the engine reports separately.
-    pub(in crate::runtime) fn with_trial(self, trial: Trial) -> SavedPath {
+    pub(crate) fn with_trial(self, trial: Trial) -> SavedPath {
         SavedPath { trial: (trial != Trial::None).then(|| trial.into()), ..self }
     }
 
-    pub(in crate::runtime) fn trial(&self) -> Option<Trial> {
+    pub(crate) fn trial(&self) -> Option<Trial> {
         self.trial.map(Into::into)
     }
 
@@ -537,7 +540,7 @@ impl SavedPath {
     }
 
     /// Converts back to the engine's type. `key` is an instance's key in this daemon's table.
-    pub(in crate::runtime) fn restore(self, key: Option<Key>) -> adopt::SavedPath {
+    pub(crate) fn restore(self, key: Option<Key>) -> adopt::SavedPath {
         adopt::SavedPath {
             path: self.path,
             hold: self.hold.map(|until| Hold { until: until.map(Time) }),
@@ -561,7 +564,7 @@ impl SavedPath {
     }
 
     /// Returns whether this is an instance with its own arguments.
-    pub(in crate::runtime) fn is_instance(&self) -> bool {
+    pub(crate) fn is_instance(&self) -> bool {
         self.child.as_ref().is_some_and(|child| child.key.is_some())
     }
 }

@@ -33,17 +33,17 @@ use std::time::Duration;
 use nix::sys::inotify::AddWatchFlags;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use woodward_host::os::own_process::run_state::watch_mount_table;
+use woodward_host::os::own_process::watches::Watches;
+use woodward_host::os::{Os, Stat, clock};
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_model::util::{fstab, mounts};
 
 use super::own_unit::Unit;
 use super::properties::{ActiveState, UnitProperties};
 use super::queries::{self, PlanVersion};
-use crate::os::own_process::run_state::watch_mount_table;
-use crate::os::own_process::watches::Watches;
-use crate::os::{Os, Stat, clock};
-use crate::runtime::Handle;
-use crate::util::report::print_stderr;
-use crate::util::task::{spawn, spawn_blocking};
-use crate::util::{fstab, mounts};
+use crate::Handle;
 use needs::{DOCKER, Needs};
 
 /// The beginning of the names of all daemons' transient units.
@@ -76,7 +76,7 @@ enum Progress {
 }
 
 /// The transient unit of one daemon.
-pub(crate) struct StopOrder {
+pub struct StopOrder {
     os: Os,
     /// The unit that runs woodward.
     unit: String,
@@ -93,7 +93,7 @@ impl StopOrder {
     /// Returns `None` unless woodward runs as root in a system service. Otherwise the readiness of
     /// that service is deferred, so that the order is in place when `systemctl start` returns.
     /// The services do not wait.
-    pub(crate) fn prepare(os: &Os, socket: &Path, history: Option<PathBuf>) -> Option<StopOrder> {
+    pub fn prepare(os: &Os, socket: &Path, history: Option<PathBuf>) -> Option<StopOrder> {
         if !nix::unistd::geteuid().is_root() || !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
@@ -119,7 +119,7 @@ impl StopOrder {
 
     /// Keeps the order up to date after each mount, each apply and each start or stop of Docker.
     /// While the trees stop, it keeps the order from blocking their hooks.
-    pub(crate) async fn follow(mut self, handle: Handle) {
+    pub async fn follow(mut self, handle: Handle) {
         let mount_table = watch_mount_table().ok();
         let mut version = PlanVersion::current(&handle);
         let mut needs = self.read_needs(&handle).await;

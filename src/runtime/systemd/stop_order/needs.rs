@@ -5,10 +5,10 @@ use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::plan::WorkerPlan;
-use crate::plan::container::{Engine, Root};
-use crate::util::fstab::{self, MountPoint};
-use crate::util::mounts::Mount;
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::container::{Engine, Root};
+use woodward_model::util::fstab::{self, MountPoint};
+use woodward_model::util::mounts::Mount;
 
 pub(super) const DOCKER: &str = "docker.service";
 /// At its stop, this unit of lvm2 unmounts every file system on LVM, LUKS or RAID that is not busy.
@@ -134,8 +134,9 @@ pub(super) fn escape(text: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use woodward_model::util::mounts;
+
     use super::*;
-    use crate::util::mounts;
 
     #[test]
     fn declared_and_listed_mounts_are_named_and_others_are_not() {

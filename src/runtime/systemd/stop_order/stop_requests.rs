@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use woodward_host::os::{Os, procfs};
+use woodward_model::util::task::spawn_blocking;
+
 use super::{UNIT_PREFIX, system_service_of};
-use crate::os::{Os, procfs};
-use crate::runtime::systemd::queries;
-use crate::util::task::spawn_blocking;
+use crate::systemd::queries;
 
 /// The time between two searches for processes.
 const INTERVAL: Duration = Duration::from_millis(250);

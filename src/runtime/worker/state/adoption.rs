@@ -12,19 +12,19 @@ use std::sync::Arc;
 
 use woodward_engine::adopt::SavedState;
 use woodward_engine::{Exit, Gen, Incident, Time};
+use woodward_host::os::{Found, Hook, Role, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::Probe;
 
 use super::{
     Child, Goal, Helper, MainProcess, Outcome, Readiness, Step, WorkerContext, WorkerState,
 };
-use crate::os::{Found, Hook, Role, clock};
-use crate::plan::Probe;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::command::to_engine_exit;
-use crate::runtime::recovery::state_log::StopSent;
-use crate::runtime::worker::WorkerEvent;
+use crate::command::to_engine_exit;
+use crate::recovery::state_log::StopSent;
+use crate::worker::WorkerEvent;
 
 /// What is known about a generation of an earlier daemon.
-pub(in crate::runtime) struct Adoption {
+pub(crate) struct Adoption {
     pub generation: Gen,
     /// The main process, if it has been launched.
     pub main: Option<Found>,
@@ -44,12 +44,12 @@ pub(in crate::runtime) struct Adoption {
 
 impl Adoption {
     /// Returns whether the generation is being stopped.
-    pub(in crate::runtime) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         matches!(self.state, Some(SavedState::Stopping { .. }))
     }
 
     /// Returns whether the generation is still at the step of this hook.
-    pub(in crate::runtime) fn is_at(&self, hook: Hook) -> bool {
+    pub(crate) fn is_at(&self, hook: Hook) -> bool {
         let is_up = self.state == Some(SavedState::Up { ready: true });
         match hook {
             Hook::BeforeStart(_) => self.main.is_none(),
@@ -62,7 +62,7 @@ impl Adoption {
     }
 
     /// Returns the hook at which the generation continues.
-    pub(in crate::runtime) fn hook(&self) -> Option<Hook> {
+    pub(crate) fn hook(&self) -> Option<Hook> {
         Hook::of(self.hook.as_ref()?.role)
     }
 
@@ -93,7 +93,7 @@ impl Adoption {
 impl WorkerState {
     /// Creates the worker for a generation that an earlier daemon started. `is_ready` is whether it
     /// had become ready.
-    pub(in crate::runtime) fn adopted(
+    pub(crate) fn adopted(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
         adoption: &Adoption,
@@ -206,7 +206,12 @@ impl WorkerState {
         };
     }
 
-    fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step, kill: crate::plan::KillMode) {
+    fn adopt_main(
+        self: &Arc<WorkerState>,
+        main: &Found,
+        step: Step,
+        kill: woodward_model::plan::KillMode,
+    ) {
         let os = &self.context.os;
         let path = &self.child.path;
         let plan = &self.child.plan;

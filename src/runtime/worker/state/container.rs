@@ -10,16 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Goal, Helper, Outcome, Step, WorkerState};
-use crate::os::clock;
-use crate::os::process::container::{Wrapped, wrapped_by};
-use crate::os::process::started_containers::StartedContainer;
-use crate::plan::container::{
+use woodward_host::os::clock;
+use woodward_host::os::process::container::{Wrapped, wrapped_by};
+use woodward_host::os::process::started_containers::StartedContainer;
+use woodward_model::plan::container::{
     ENGINE_UNSEEN_VARIABLE, Engine, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
 };
-use crate::plan::outline::after_stop_timeout;
-use crate::runtime::worker::WorkerEvent;
-use crate::runtime::worker::commands::ExtraVariables;
+use woodward_model::plan::outline::after_stop_timeout;
+
+use super::{Goal, Helper, Outcome, Step, WorkerState};
+use crate::worker::WorkerEvent;
+use crate::worker::commands::ExtraVariables;
 
 /// Whether a container is to be killed instead of stopped.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -153,7 +154,7 @@ impl WorkerState {
 
     /// Notes a signal that an operator has sent to the main process. A wrapper cannot pass on
     /// SIGKILL.
-    pub(in crate::runtime) fn note_manual_signal(&self, signal: i32) {
+    pub(crate) fn note_manual_signal(&self, signal: i32) {
         if signal == libc::SIGKILL && self.child.plan.is_docker_container() {
             self.lock().rare().container_kill = ContainerKill::Wanted;
         }

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
+use woodward_host::os::SpawnError;
+use woodward_host::os::process::credentials::{self, Secrets};
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::credentials::VARIABLE;
+use woodward_model::util::input::hang::{self, Task};
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::encoding;
+
 use super::WorkerState;
-use crate::os::SpawnError;
-use crate::os::process::credentials::{self, Secrets};
-use crate::plan::ChildPath;
-use crate::plan::credentials::VARIABLE;
-use crate::util::input::hang::{self, Task};
-use crate::util::task::spawn;
-use crate::util::values::encoding;
 
 /// How far the credentials of a start have come.
 #[derive(Default)]

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_model::util::task::spawn;
+
 use super::{Goal, MainProcess, Step, WorkerState};
-use crate::runtime::worker::WorkerEvent;
-use crate::util::task::spawn;
+use crate::worker::WorkerEvent;
 
 impl WorkerState {
     /// Continues a stop whose command has succeeded.

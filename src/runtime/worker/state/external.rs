@@ -13,7 +13,7 @@ pub(super) const ENDED: MainProcess = MainProcess::Emptied(Exit::Reason(Reason::
 impl WorkerState {
     /// Creates the worker for a generation that an earlier daemon began. `ready` is whether it had
     /// become ready.
-    pub(in crate::runtime) fn adopted_external(
+    pub(crate) fn adopted_external(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
         generation: Gen,
@@ -29,13 +29,13 @@ impl WorkerState {
     }
 
     /// Returns whether the generation has yet to be marked as ready.
-    pub(in crate::runtime) fn awaits_provider(&self) -> bool {
+    pub(crate) fn awaits_provider(&self) -> bool {
         let progress = self.lock();
         progress.step != Step::Serving && !matches!(progress.readiness, Readiness::Met)
     }
 
     /// Ends the generation, because the life of the provider that it stands for is over.
-    pub(in crate::runtime) fn end_external(self: &Arc<WorkerState>) {
+    pub(crate) fn end_external(self: &Arc<WorkerState>) {
         self.update(|progress| progress.main = ENDED);
     }
 }

@@ -1,9 +1,10 @@
 //! Saves how to stop a generation if the program that embeds the tree dies. See [`last_stop`].
 
+use woodward_host::os::keeper::last_stop::{self, StopInstructions};
+use woodward_host::record::events::kinds::EventKind;
+
 use super::WorkerState;
-use crate::os::keeper::last_stop::{self, StopInstructions};
-use crate::record::events::kinds::EventKind;
-use crate::runtime::worker::WorkerEvent;
+use crate::worker::WorkerEvent;
 
 impl WorkerState {
     /// Saves the instructions, with the `after_stop` hooks from index `first_hook` on.

@@ -8,20 +8,20 @@ use std::sync::Arc;
 
 use tokio::net::unix::pipe;
 use woodward_engine::Exit;
+use woodward_host::os::channels::notify::Notice;
+use woodward_host::os::own_process::locale;
+use woodward_host::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
+use woodward_host::record::Stream;
+use woodward_model::plan::container::{ENGINE_LOST, OUT_OF_MEMORY, PULLING, WAITING};
+use woodward_model::plan::mounts::cleanup_directory;
+use woodward_model::plan::{Check, Health, Output, Probe};
 
 use super::{Helper, MainProcess, Step, WorkerState};
-use crate::os::channels::notify::Notice;
-use crate::os::own_process::locale;
-use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
-use crate::plan::container::{ENGINE_LOST, OUT_OF_MEMORY, PULLING, WAITING};
-use crate::plan::mounts::cleanup_directory;
-use crate::plan::{Check, Health, Output, Probe};
-use crate::record::Stream;
-use crate::runtime::command;
-use crate::runtime::probes::health::WatchdogMessage;
-use crate::runtime::worker::WorkerEvent;
-use crate::runtime::worker::commands::{self, ExtraVariables};
-use crate::runtime::worker::listening::Descriptors;
+use crate::command;
+use crate::probes::health::WatchdogMessage;
+use crate::worker::WorkerEvent;
+use crate::worker::commands::{self, ExtraVariables};
+use crate::worker::listening::Descriptors;
 
 impl WorkerState {
     /// Starts the main process with the result of [`WorkerState::sockets`].
@@ -157,8 +157,8 @@ impl WorkerState {
                 worker.follow_limits();
             }
 
-            if let ProcessEvent::Exited(crate::os::ExitStatus::Signal(signal)) = event
-                && crate::os::process::core_dump::dumps_core(signal)
+            if let ProcessEvent::Exited(woodward_host::os::ExitStatus::Signal(signal)) = event
+                && woodward_host::os::process::core_dump::dumps_core(signal)
                 && let Some(pid) = worker.pid()
             {
                 worker.report(WorkerEvent::Crashed { pid, signal });
@@ -271,7 +271,7 @@ impl WorkerState {
 
     /// Gives the helpers of an adopted generation the variables that its process has inherited
     /// beyond its plan. A probe or a stop command may need them to reach that process.
-    pub(in crate::runtime) fn keep_inherited(&self, variables: BTreeMap<String, String>) {
+    pub(crate) fn keep_inherited(&self, variables: BTreeMap<String, String>) {
         if !variables.is_empty() {
             self.lock().rare().inherited = variables;
         }
@@ -289,7 +289,7 @@ impl WorkerState {
 
     /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's
     /// own standard error.
-    pub(in crate::runtime::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
+    pub(in crate::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
         match self.child.plan.error_output {
             Some(_) => self.child.stream.as_ref().and_then(Stream::errors),
             None => self.log_pipe(),
@@ -297,7 +297,7 @@ impl WorkerState {
     }
 
     /// Returns the pipe that leads to the service's log, if its output is captured.
-    pub(in crate::runtime::worker) fn log_pipe(&self) -> Option<Arc<OwnedFd>> {
+    pub(in crate::worker) fn log_pipe(&self) -> Option<Arc<OwnedFd>> {
         self.child.stream.as_ref().and_then(Stream::writer)
     }
 
@@ -321,7 +321,7 @@ impl WorkerState {
     }
 
     /// Runs `command` as helper `number` of this generation.
-    pub(in crate::runtime::worker) fn launch_helper(
+    pub(in crate::worker) fn launch_helper(
         &self,
         number: u32,
         command: &[String],
@@ -333,7 +333,7 @@ impl WorkerState {
     }
 
     /// Returns the request that starts `command` as helper `number` of this generation.
-    pub(in crate::runtime::worker) fn helper_launch(
+    pub(in crate::worker) fn helper_launch(
         &self,
         number: u32,
         command: &[String],
@@ -376,12 +376,12 @@ impl WorkerState {
 
     /// Allocates a number for a helper that is not part of a step, such as a probe or a reload
     /// command.
-    pub(in crate::runtime::worker) fn next_helper(&self) -> u32 {
+    pub(in crate::worker) fn next_helper(&self) -> u32 {
         self.lock().next_helper()
     }
 
     /// Kills one helper process.
-    pub(in crate::runtime::worker) fn kill_helper(&self, number: u32) {
+    pub(in crate::worker) fn kill_helper(&self, number: u32) {
         let path = &self.child.path;
         let generation = self.generation.0;
         self.context.os.signal(path, generation, Role::Helper(number), libc::SIGKILL, Scope::Main);
@@ -416,9 +416,9 @@ impl WorkerState {
                 is_delayed =
                     is_container && (text.starts_with(PULLING) || text.starts_with(WAITING));
                 worker.note_wrapper_status(&text);
-                worker.report(WorkerEvent::Status(crate::util::secrets::collection::hide_output(
-                    &text,
-                )));
+                worker.report(WorkerEvent::Status(
+                    woodward_model::util::secrets::collection::hide_output(&text),
+                ));
             }
             Notice::Extend(_) if is_delayed => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
@@ -474,7 +474,7 @@ impl WorkerState {
     }
 
     /// Returns the `MAINPID` variable for a helper command, or nothing if there is no main process.
-    pub(in crate::runtime) fn main_pid_variable(&self) -> ExtraVariables {
+    pub(crate) fn main_pid_variable(&self) -> ExtraVariables {
         match self.pid() {
             Some(pid) => vec![("MAINPID", pid.to_string())],
             None => Vec::new(),

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::{Exit, Time};
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::task::spawn;
+use woodward_model::util::values::quantities::show_size;
 
 use super::{MainProcess, WorkerState};
-use crate::os::clock;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::input::hang::Task;
-use crate::util::task::spawn;
-use crate::util::values::quantities::show_size;
+use crate::worker::WorkerEvent;
 
 /// How long after the kill of another process an exit of the main process is put down to that kill.
 const CONSEQUENCE_WITHIN: Duration = Duration::from_secs(60);
@@ -62,7 +62,8 @@ impl WorkerState {
         let Some(max) = self.plan().resources.memory_max.map(show_size) else { return };
         {
             let mut progress = self.lock();
-            if !matches!(progress.main, MainProcess::Running { pid } if !crate::os::is_dying(pid)) {
+            if !matches!(progress.main, MainProcess::Running { pid } if !woodward_host::os::is_dying(pid))
+            {
                 return;
             }
             progress.set_oom_baseline(Some(total));

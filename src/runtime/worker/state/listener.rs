@@ -5,11 +5,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_model::plan::Stdin;
+use woodward_model::util::task::spawn;
+
 use super::WorkerState;
-use crate::plan::Stdin;
-use crate::runtime::supervisord::Run;
-use crate::runtime::worker::listening::Descriptors;
-use crate::util::task::spawn;
+use crate::supervisord::Run;
+use crate::worker::listening::Descriptors;
 
 /// The longest time for which a listener's stop signal waits for it to process the buffered events.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -48,75 +48,75 @@ use tokio::net::unix::pipe;
 use tokio::task::AbortHandle;
 use woodward_engine::spec::Status;
 use woodward_engine::{Exit, FoundState, Gen, Incident, Time};
+use woodward_host::os::cgroups::pressure::Pressure;
+use woodward_host::os::channels::notify::NotifyServer;
+use woodward_host::os::process::credentials::CredentialStore;
+use woodward_host::os::{self, ExitStatus, Os, Program, SpawnError, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::{Record, Stream};
+use woodward_model::plan::container::is_internal_hook;
+use woodward_model::plan::{Probe, WorkerPlan};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::listening::{Lazy, SlowSockets};
 use super::{StartError, Wake, Worker, WorkerEvent, commands};
-use crate::os::cgroups::pressure::Pressure;
-use crate::os::channels::notify::NotifyServer;
-use crate::os::process::credentials::CredentialStore;
-use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
-use crate::plan::container::is_internal_hook;
-use crate::plan::{Probe, WorkerPlan};
-use crate::record::events::kinds::EventKind;
-use crate::record::{Record, Stream};
-use crate::runtime::access::console::{Consoles, OpenTerminal};
-use crate::runtime::dispatcher::inbox::{Inbox, Input, Turn};
-use crate::runtime::embedding::task::{TaskHandle, Tasks};
-use crate::runtime::faults::Faults;
-use crate::runtime::hosts::groups::Groups;
-use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::runtime::probes::readiness::{ATTEMPT_TIMEOUT, FileStamp};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
-pub(in crate::runtime) use adoption::Adoption;
-pub(in crate::runtime) use step_files::StepRuns;
-pub(in crate::runtime) use timeouts::ProbeStart;
+use crate::access::console::{Consoles, OpenTerminal};
+use crate::dispatcher::inbox::{Inbox, Input, Turn};
+use crate::embedding::task::{TaskHandle, Tasks};
+use crate::faults::Faults;
+use crate::hosts::groups::Groups;
+use crate::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::probes::readiness::{ATTEMPT_TIMEOUT, FileStamp};
+pub(crate) use adoption::Adoption;
+pub(crate) use step_files::StepRuns;
+pub(crate) use timeouts::ProbeStart;
 
 /// The services that all workers share.
-pub(in crate::runtime) struct WorkerContext {
-    pub(in crate::runtime) os: Os,
-    pub(in crate::runtime) record: Record,
-    pub(in crate::runtime) plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
-    pub(in crate::runtime) notify: Option<NotifyServer>,
-    pub(in crate::runtime) credentials: CredentialStore,
-    pub(in crate::runtime) step_runs: StepRuns,
-    pub(in crate::runtime) disks: mounts::Disks,
-    pub(in crate::runtime) inbox: Inbox,
+pub(crate) struct WorkerContext {
+    pub(crate) os: Os,
+    pub(crate) record: Record,
+    pub(crate) plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
+    pub(crate) notify: Option<NotifyServer>,
+    pub(crate) credentials: CredentialStore,
+    pub(crate) step_runs: StepRuns,
+    pub(crate) disks: mounts::Disks,
+    pub(crate) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
-    pub(in crate::runtime) actor: ActorRef<Turn>,
+    pub(crate) actor: ActorRef<Turn>,
     /// The fault injector for `woodward chaos`.
-    pub(in crate::runtime) faults: Faults,
+    pub(crate) faults: Faults,
     /// The state of the failover groups.
-    pub(in crate::runtime) groups: Groups,
+    pub(crate) groups: Groups,
     /// The task functions and checks of an embedding program.
-    pub(in crate::runtime) tasks: Tasks,
+    pub(crate) tasks: Tasks,
     /// The consoles of the services that have one.
-    pub(in crate::runtime) consoles: Consoles,
-    pub(in crate::runtime) supervisord: Arc<crate::runtime::supervisord::Supervisord>,
-    pub(in crate::runtime) shared_memory_limit: Option<os::SharedMemoryLimit>,
+    pub(crate) consoles: Consoles,
+    pub(crate) supervisord: Arc<crate::supervisord::Supervisord>,
+    pub(crate) shared_memory_limit: Option<os::SharedMemoryLimit>,
     /// The [`Time`] at which a generation that had to wait last left the start queue.
-    pub(in crate::runtime) queue_moved: AtomicU64,
+    pub(crate) queue_moved: AtomicU64,
     /// Whether a Docker container has run under this daemon.
-    pub(in crate::runtime) has_seen_docker: AtomicBool,
+    pub(crate) has_seen_docker: AtomicBool,
 }
 
 /// The data that all generations of one child share.
-pub(in crate::runtime) struct Child {
+pub(crate) struct Child {
     /// The full path of the child.
-    pub(in crate::runtime) path: Arc<str>,
-    pub(in crate::runtime) plan: WorkerRef,
+    pub(crate) path: Arc<str>,
+    pub(crate) plan: WorkerRef,
     /// The timeout of the `after_stop` hooks after an unrequested exit, or `None` for no limit.
-    pub(in crate::runtime) shutdown: Option<Duration>,
+    pub(crate) shutdown: Option<Duration>,
     /// The statuses that count as success, in addition to code 0.
     success: Box<[Status]>,
     /// The stream that captures its output, if the output is captured.
-    pub(in crate::runtime) stream: Option<Stream>,
+    pub(crate) stream: Option<Stream>,
     /// Whether its start must fail, because woodward is at its descriptor limit.
-    pub(in crate::runtime) lacks_descriptors: bool,
+    pub(crate) lacks_descriptors: bool,
 }
 
 impl Child {
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         path: Arc<str>,
         plan: WorkerRef,
         shutdown: Option<Duration>,
@@ -138,13 +138,13 @@ impl Child {
 
     /// Returns whether a tree file defines the child at this path, as opposed to its being added at
     /// run time.
-    pub(in crate::runtime) fn is_planned(&self) -> bool {
+    pub(crate) fn is_planned(&self) -> bool {
         *self.plan.path == *self.path
     }
 
     /// Returns whether readiness can be established again for a running service, with a repeatable
     /// probe and without rerunning hooks.
-    pub(in crate::runtime) fn can_repeat_readiness(&self) -> bool {
+    pub(crate) fn can_repeat_readiness(&self) -> bool {
         self.plan.ready.as_ref().is_some_and(Probe::repeats) && self.plan.after_ready.is_empty()
     }
 }
@@ -159,11 +159,11 @@ fn is_plain(plan: &WorkerPlan) -> bool {
 }
 
 /// The state of one generation of one child.
-pub(in crate::runtime) struct WorkerState {
-    pub(in crate::runtime) context: Arc<WorkerContext>,
+pub(crate) struct WorkerState {
+    pub(crate) context: Arc<WorkerContext>,
     /// The child that this generation belongs to.
-    pub(in crate::runtime) child: Arc<Child>,
-    pub(in crate::runtime) generation: Gen,
+    pub(crate) child: Arc<Child>,
+    pub(crate) generation: Gen,
     first: bool,
     incident: Incident,
     /// The plan from a later apply that did not restart this generation.
@@ -210,7 +210,7 @@ struct Rare {
     /// The pseudo-terminal of a service that has a console.
     terminal: Option<OpenTerminal>,
     credentials: credentials::Credentials,
-    reading_step_files: Option<crate::util::input::hang::Task>,
+    reading_step_files: Option<woodward_model::util::input::hang::Task>,
     previous_run: task::PreviousRun,
     /// The variables that an adopted process has inherited, and that its plan does not pass on.
     inherited: std::collections::BTreeMap<String, String>,
@@ -236,7 +236,7 @@ struct Rare {
     /// Whether the main process of a one-shot has succeeded, and its process group still works.
     awaits_process_group: bool,
     /// Until this time, internal hooks are protected from a kill. See
-    /// [`crate::plan::container::TIDYING`].
+    /// [`woodward_model::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
     /// Whether the next kill only repeats one that an earlier daemon carried out before the
     /// `after_stop` hooks began.
@@ -376,7 +376,7 @@ impl Progress {
 
 impl WorkerState {
     /// Creates the worker for a generation that has yet to be started.
-    pub(in crate::runtime) fn new(
+    pub(crate) fn new(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
         generation: Gen,
@@ -423,7 +423,7 @@ impl WorkerState {
     }
 
     /// Creates the worker for an adopted lazy service that has no process and is listening.
-    pub(in crate::runtime) fn adopted_listening(
+    pub(crate) fn adopted_listening(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
         generation: Gen,
@@ -438,7 +438,7 @@ impl WorkerState {
     }
 
     /// Applies the resource limits of the updated plan to the running processes.
-    pub(in crate::runtime) fn update_limits(self: &Arc<WorkerState>) {
+    pub(crate) fn update_limits(self: &Arc<WorkerState>) {
         let resources = &self.plan().cgroup_limits();
         if let Err(error) =
             self.context.os.limit_anew(&self.child.path, self.generation.0, resources)
@@ -457,7 +457,7 @@ impl WorkerState {
     }
 
     /// Returns how far the generation has come, for an engine that is rebuilt after a panic.
-    pub(in crate::runtime) fn found_state(&self) -> FoundState {
+    pub(crate) fn found_state(&self) -> FoundState {
         match self.lock().step {
             Step::Opening | Step::BeforeStartHook(_) | Step::Launching => FoundState::Starting,
             Step::Serving | Step::Listening => FoundState::Ready,
@@ -466,7 +466,7 @@ impl WorkerState {
     }
 
     /// Spawns an actor for this worker, linked directly to the dispatcher's actor.
-    pub(in crate::runtime) fn spawn_actor(self: &Arc<WorkerState>) {
+    pub(crate) fn spawn_actor(self: &Arc<WorkerState>) {
         self.spawn_actor_in(&mut self.lock());
     }
 
@@ -479,27 +479,27 @@ impl WorkerState {
     }
 
     /// Returns whether `actor` is this worker's current actor.
-    pub(in crate::runtime) fn has_actor(&self, actor: ActorId) -> bool {
+    pub(crate) fn has_actor(&self, actor: ActorId) -> bool {
         self.lock().actor.as_ref().is_some_and(|own| own.get_id() == actor)
     }
 
     /// Wakes the worker's actor, to begin or to continue after waiting for the keeper. A plain
     /// child is advanced by the dispatcher instead.
-    pub(in crate::runtime) fn resume(self: &Arc<WorkerState>) {
+    pub(crate) fn resume(self: &Arc<WorkerState>) {
         if !self.is_plain() {
             self.update(|_| ());
         }
     }
 
     /// Returns whether the worker's actor has been woken but has not run yet.
-    pub(in crate::runtime) fn is_about_to_resume(&self) -> bool {
+    pub(crate) fn is_about_to_resume(&self) -> bool {
         let progress = self.lock();
         progress.actor.is_some() && (progress.dirty || progress.step == Step::Opening)
     }
 
     /// Takes the next steps of a plain child in the dispatcher's turn. It does nothing if the
     /// worker has an actor.
-    pub(in crate::runtime) fn advance_without_actor(self: &Arc<WorkerState>) {
+    pub(crate) fn advance_without_actor(self: &Arc<WorkerState>) {
         let mut progress = self.lock();
         if progress.actor.is_some() {
             return;
@@ -533,13 +533,13 @@ impl WorkerState {
     }
 
     /// Requests an orderly stop: first the stop command, then the stop signal.
-    pub(in crate::runtime) fn request_stop(self: &Arc<WorkerState>) {
+    pub(crate) fn request_stop(self: &Arc<WorkerState>) {
         self.update(|progress| progress.goal = progress.goal.max(Goal::Stop));
     }
 
     /// Requests an orderly stop without waking the worker, if its next step would be to launch the
     /// stop command. Returns whether it did, in which case the caller must queue the worker.
-    pub(in crate::runtime) fn prepare_stop_command(&self) -> bool {
+    pub(crate) fn prepare_stop_command(&self) -> bool {
         if self.plan().stop.command.is_none() {
             return false;
         }
@@ -555,7 +555,7 @@ impl WorkerState {
 
     /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is
     /// running.
-    pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
+    pub(crate) fn kill(self: &Arc<WorkerState>) {
         if let Some(rare) = &mut self.lock().rare
             && rare.is_repeating_kill
         {
@@ -592,10 +592,7 @@ impl WorkerState {
 
     /// Kills the generation after its worker has panicked too often. `done` is called when no
     /// process is left.
-    pub(in crate::runtime) fn give_up(
-        self: &Arc<WorkerState>,
-        done: impl FnOnce() + Send + 'static,
-    ) {
+    pub(crate) fn give_up(self: &Arc<WorkerState>, done: impl FnOnce() + Send + 'static) {
         self.kill();
         self.remove_credentials();
         self.context.os.clear(&self.child.path, self.generation.0, Box::new(done));
@@ -603,13 +600,13 @@ impl WorkerState {
 
     /// Makes the worker panic at its next step.
     #[cfg(test)]
-    pub(in crate::runtime) fn inject_panic(self: &Arc<WorkerState>) {
+    pub(crate) fn inject_panic(self: &Arc<WorkerState>) {
         self.update(|progress| progress.panic_next = true);
     }
 
     /// Returns whether the main process or task has been launched and no exit has been reported
     /// yet.
-    pub(in crate::runtime) fn is_launched(&self) -> bool {
+    pub(crate) fn is_launched(&self) -> bool {
         matches!(
             self.lock().main,
             MainProcess::Launched
@@ -621,7 +618,7 @@ impl WorkerState {
 
     /// Returns whether the main process or task is ready or is a running one-shot, and has not been
     /// requested to stop.
-    pub(in crate::runtime) fn is_at_work(&self) -> bool {
+    pub(crate) fn is_at_work(&self) -> bool {
         let is_running = self.pid().is_some() || self.is_task();
         let progress = self.lock();
         let is_finishing = progress.rare.as_ref().is_some_and(|rare| rare.awaits_process_group);
@@ -637,7 +634,7 @@ impl WorkerState {
     }
 
     /// Returns the PID of the main process while it is running.
-    pub(in crate::runtime) fn pid(&self) -> Option<i32> {
+    pub(crate) fn pid(&self) -> Option<i32> {
         match self.lock().main {
             MainProcess::Running { pid } => Some(pid),
             _ => None,
@@ -650,7 +647,7 @@ impl WorkerState {
     }
 
     /// Returns the reason why the last readiness attempt failed.
-    pub(in crate::runtime) fn readiness_failure(&self) -> Option<String> {
+    pub(crate) fn readiness_failure(&self) -> Option<String> {
         self.lock().rare.as_ref()?.not_ready.clone()
     }
 
@@ -673,13 +670,13 @@ impl WorkerState {
 
     /// Returns the latest plan. It applies to what can change without a restart, such as the stop
     /// command, the stop signal, `after_stop` and health checks.
-    pub(in crate::runtime) fn plan(&self) -> WorkerRef {
+    pub(crate) fn plan(&self) -> WorkerRef {
         let later = self.updated_plan.locked();
         later.as_ref().unwrap_or(&self.child.plan).clone()
     }
 
     /// Returns the latest stop timeout, or `None` for no limit.
-    pub(in crate::runtime) fn shutdown(&self) -> Option<Duration> {
+    pub(crate) fn shutdown(&self) -> Option<Duration> {
         self.lock()
             .rare
             .as_ref()
@@ -688,14 +685,14 @@ impl WorkerState {
     }
 
     /// Replaces the stop timeout of a generation that keeps running.
-    pub(in crate::runtime) fn set_shutdown(&self, shutdown: Option<Duration>) {
+    pub(crate) fn set_shutdown(&self, shutdown: Option<Duration>) {
         if shutdown != self.shutdown() {
             self.lock().rare().updated_shutdown = Some(shutdown);
         }
     }
 
     /// Replaces the plan of a generation that keeps running.
-    pub(in crate::runtime) fn replan(&self, plan: WorkerRef) {
+    pub(crate) fn replan(&self, plan: WorkerRef) {
         *self.updated_plan.locked() = Some(plan);
         if !matches!(
             self.step(),
@@ -711,12 +708,12 @@ impl WorkerState {
     }
 
     /// Records that the readiness condition is met.
-    pub(in crate::runtime) fn mark_ready(self: &Arc<WorkerState>) {
+    pub(crate) fn mark_ready(self: &Arc<WorkerState>) {
         self.update(|progress| progress.readiness = Readiness::Met);
     }
 
     /// Records why the readiness condition is not met yet.
-    pub(in crate::runtime) fn mark_not_ready(&self, why: &str) {
+    pub(crate) fn mark_not_ready(&self, why: &str) {
         if self.lock().rare().is_container_waiting {
             return;
         }
@@ -729,7 +726,7 @@ impl WorkerState {
     }
 
     /// Returns the current resource pressure on the generation.
-    pub(in crate::runtime) fn pressure(&self) -> Pressure {
+    pub(crate) fn pressure(&self) -> Pressure {
         self.context.os.pressure(&self.child.path, self.generation.0)
     }
 

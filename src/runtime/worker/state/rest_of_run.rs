@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 use woodward_engine::spec::Status;
+use woodward_host::os::{Remaining, clock};
+use woodward_host::record::format;
+use woodward_model::util::task::spawn;
 
 use super::{Goal, Outcome, Step, WorkerState};
-use crate::os::{Remaining, clock};
-use crate::record::format;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::task::spawn;
+use crate::worker::WorkerEvent;
 
 /// How long the processes that have left the process group may outlast it.
 const DETACHED_TIME: Duration = Duration::from_secs(5);

@@ -10,18 +10,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use woodward_host::os::clock;
+use woodward_model::plan::Plan;
+use woodward_model::plan::step_environment::{self, File, Pairs};
+use woodward_model::safe_path;
+use woodward_model::tree::describe_io_error;
+use woodward_model::tree::service::environment_file;
+use woodward_model::util::atomic_file;
+use woodward_model::util::input::hang::{self, Task};
+use woodward_model::util::secrets::collection::remember;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
+
 use super::WorkerState;
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::plan::step_environment::{self, File, Pairs};
-use crate::safe_path;
-use crate::tree::describe_io_error;
-use crate::tree::service::environment_file;
-use crate::util::atomic_file;
-use crate::util::input::hang::{self, Task};
-use crate::util::secrets::collection::remember;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The number of runs that are remembered.
 const MAX_RUNS: usize = 256;
@@ -35,13 +36,13 @@ pub(super) type Variables = Result<Arc<Pairs>, String>;
 type Run = [u64; 3];
 
 /// The latest runs of one-shots. They are stored in the run state for the next daemon.
-pub(in crate::runtime) struct StepRuns {
+pub(crate) struct StepRuns {
     file: Option<PathBuf>,
     runs: Mutex<Vec<Run>>,
 }
 
 impl StepRuns {
-    pub(in crate::runtime) fn open(run: Option<&Path>, has_earlier_run: bool) -> StepRuns {
+    pub(crate) fn open(run: Option<&Path>, has_earlier_run: bool) -> StepRuns {
         let file = run.map(|run| run.join("steps.json"));
         let stored = match &file {
             Some(file) if has_earlier_run => safe_path::read(file).ok(),
@@ -53,7 +54,7 @@ impl StepRuns {
 
     /// Marks the files of a plan that a finished one-shot has written. It blocks on the file
     /// system.
-    pub(in crate::runtime) fn mark_written(run: Option<&Path>, plan: &mut Plan) {
+    pub(crate) fn mark_written(run: Option<&Path>, plan: &mut Plan) {
         if plan.workers.iter().any(|worker| worker.step_environment.is_some()) {
             let mut runs = StepRuns::open(run, true).runs.locked().clone();
             runs.retain(|[.., end]| *end != u64::MAX);
@@ -70,7 +71,7 @@ impl StepRuns {
             && let Ok(bytes) = serde_json::to_vec(runs)
             && let Err(error) = atomic_file::replace_unsynced(file, bytes, 0o600)
         {
-            tracing::warn!(%error, "cannot store when the one-shots ran");
+            tracing::warn!(target: "woodward::runtime::worker::state::step_files", %error, "cannot store when the one-shots ran");
         }
     }
 }
@@ -101,7 +102,10 @@ fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
         Ok(bytes) => {
             let pairs: Pairs =
                 environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect();
-            remember(&format!("file {}", file.path.display()), &crate::tree::secrets_among(&pairs));
+            remember(
+                &format!("file {}", file.path.display()),
+                &woodward_model::tree::secrets_among(&pairs),
+            );
             Ok(Some(pairs))
         }
         Err(error) if file.is_optional && error.kind() == ErrorKind::NotFound => Ok(None),

@@ -6,28 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::{Exit, Reason};
+use woodward_host::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_model::plan::container::{self, TIDYING, is_internal_hook};
+use woodward_model::plan::mounts::disk_released_by;
+use woodward_model::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
+use woodward_model::plan::outline::{after_stop_timeout, has_after_stop};
+use woodward_model::plan::{KillMode, Probe};
 
 use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState};
-use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
-use crate::plan::container::{self, TIDYING, is_internal_hook};
-use crate::plan::mounts::disk_released_by;
-use crate::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
-use crate::plan::outline::{after_stop_timeout, has_after_stop};
-use crate::plan::{KillMode, Probe};
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::runtime::command;
-use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::hosts::groups::failed_hooks;
-use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
-use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
+use crate::command;
+use crate::dispatcher::inbox::Input;
+use crate::hosts::groups::failed_hooks;
+use crate::hosts::groups::pending_hooks::PendingHooks;
+use crate::worker::{StartError, WorkerEvent, commands, probing};
 
 /// How the client of a container runtime reports a command that got SIGKILL inside the container.
 const KILLED_IN_CONTAINER: ExitStatus = ExitStatus::Code(128 + libc::SIGKILL);
 
 impl WorkerState {
     /// Takes steps until one has to wait.
-    pub(in crate::runtime::worker) fn advance(self: &Arc<WorkerState>) {
+    pub(in crate::worker) fn advance(self: &Arc<WorkerState>) {
         loop {
             let step = self.step();
             #[cfg(test)]
@@ -93,7 +93,7 @@ impl WorkerState {
 
         if n == 0 && matches!(helper, Helper::Idle) {
             if self.child.lacks_descriptors {
-                let error = crate::os::own_process::descriptors::limit_reached();
+                let error = woodward_host::os::own_process::descriptors::limit_reached();
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
             }
             if self.must_wait_for_mount() {
@@ -380,12 +380,12 @@ impl WorkerState {
     }
 
     /// Returns whether the stop signal is due, in which case the caller must deliver it.
-    pub(in crate::runtime) fn take_due_stop_signal(&self) -> bool {
+    pub(crate) fn take_due_stop_signal(&self) -> bool {
         std::mem::take(&mut self.lock().is_stop_signal_due)
     }
 
     /// Sends the stop signal that [`WorkerEvent::StopSignalDue`] has announced.
-    pub(in crate::runtime) fn deliver_stop_signal(&self) {
+    pub(crate) fn deliver_stop_signal(&self) {
         if !matches!(self.step(), Step::Signalled | Step::AwaitingCleanup) {
             // The service has exited in the meantime, and its hooks must not get the signal.
             return;
@@ -417,7 +417,7 @@ impl WorkerState {
 
     /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the
     /// state log has the next step.
-    pub(in crate::runtime) fn release_recorded_hook(&self) {
+    pub(crate) fn release_recorded_hook(&self) {
         if matches!(self.step(), Step::Serving | Step::Signalled) {
             self.context.os.release_hook(&self.child.path, self.generation.0);
         }
@@ -425,7 +425,7 @@ impl WorkerState {
 
     /// Stores the outcome, unless there already is one, and returns the step that waits for the
     /// cleanup.
-    pub(in crate::runtime::worker) fn end_with(&self, outcome: Outcome) -> Step {
+    pub(in crate::worker) fn end_with(&self, outcome: Outcome) -> Step {
         self.cancel_readiness_probe();
         let mut progress = self.lock();
         progress.slow_sockets = None;
@@ -496,7 +496,7 @@ impl WorkerState {
     }
 
     /// Starts the timeout of the `after_stop` hooks, shortened to `limit`, and returns it.
-    pub(in crate::runtime) fn limit_after_stop(
+    pub(crate) fn limit_after_stop(
         self: &Arc<WorkerState>,
         limit: Option<Duration>,
     ) -> Option<Duration> {

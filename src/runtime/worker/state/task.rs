@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use woodward_engine::{Exit, Reason};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::task::spawn;
 
 use super::throttle::Throttle;
 use super::{MainProcess, WorkerState};
-use crate::record::events::kinds::EventKind;
-use crate::runtime::embedding::task::{self, Body, Notifier, TaskIdentity};
-use crate::runtime::probes::health::WatchdogMessage;
-use crate::runtime::worker::{StartError, WorkerEvent};
-use crate::util::task::spawn;
+use crate::embedding::task::{self, Body, Notifier, TaskIdentity};
+use crate::probes::health::WatchdogMessage;
+use crate::worker::{StartError, WorkerEvent};
 
 /// How long an aborted task may take to reach an `.await` before it is abandoned.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) enum PreviousRun {
 
 impl WorkerState {
     /// Returns whether the generation is a running task.
-    pub(in crate::runtime) fn is_task(&self) -> bool {
+    pub(crate) fn is_task(&self) -> bool {
         matches!(self.lock().main, MainProcess::Task(_))
     }
 

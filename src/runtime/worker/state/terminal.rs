@@ -5,14 +5,15 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use woodward_host::os::channels::terminal::Pty;
+use woodward_host::os::{Role, Scope};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_model::util::values::encoding;
+
 use super::{Outcome, WorkerState};
-use crate::os::channels::terminal::Pty;
-use crate::os::{Role, Scope};
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::runtime::access::console::OpenTerminal;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::values::encoding;
+use crate::access::console::OpenTerminal;
+use crate::worker::WorkerEvent;
 
 impl WorkerState {
     /// Creates the terminal for the next main process, and returns the process's end of it.
@@ -103,7 +104,7 @@ impl WorkerState {
 
     /// Notes the timeout of the coming stop, which can be shorter than `shutdown`. The signal that
     /// follows `stop.input` must still come before the kill.
-    pub(in crate::runtime) fn grant_stop_time(&self, within: Option<std::time::Duration>) {
+    pub(crate) fn grant_stop_time(&self, within: Option<std::time::Duration>) {
         if self.plan().stop_input().is_some() {
             self.lock().rare().granted_stop_time = within;
         }

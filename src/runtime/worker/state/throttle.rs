@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::boxed;
 
 use super::WorkerState;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::sync::Locked;
-use crate::util::task::boxed;
+use crate::worker::WorkerEvent;
 
 /// The least time between two reports. It is well within the grace that a watchdog gives a late
 /// keep-alive.

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use woodward_engine::{QUEUE_STALL, Time};
+use woodward_host::os::clock;
+use woodward_model::util::task::spawn;
 
 use super::{Helper, Step, WorkerState};
-use crate::os::clock;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::task::spawn;
+use crate::worker::WorkerEvent;
 
 /// A launch that takes less than this has not waited for other launches.
 const NORMAL_LAUNCH: Duration = Duration::from_millis(5);
@@ -48,7 +48,7 @@ impl QueueTime {
 
 /// How far the latest probe command of a generation has come.
 #[derive(Clone, Copy)]
-pub(in crate::runtime) enum ProbeStart {
+pub(crate) enum ProbeStart {
     /// The keeper has not executed the helper with this number yet.
     Requested(u32),
     At(Time),
@@ -107,17 +107,17 @@ impl WorkerState {
     }
 
     /// Returns how far the latest probe command has come, if there was one.
-    pub(in crate::runtime) fn probe_start(&self) -> Option<ProbeStart> {
+    pub(crate) fn probe_start(&self) -> Option<ProbeStart> {
         self.lock().rare.as_ref()?.probe_start
     }
 
     /// Notes that helper `number` is a probe command.
-    pub(in crate::runtime::worker) fn probe_requested(&self, number: u32) {
+    pub(in crate::worker) fn probe_requested(&self, number: u32) {
         self.lock().rare().probe_start = Some(ProbeStart::Requested(number));
     }
 
     /// Notes that helper `number` has been executed, in case it is the latest probe command.
-    pub(in crate::runtime::worker) fn helper_started(&self, number: u32) {
+    pub(in crate::worker) fn helper_started(&self, number: u32) {
         if let Some(rare) = &mut self.lock().rare
             && matches!(rare.probe_start, Some(ProbeStart::Requested(latest)) if latest == number)
         {

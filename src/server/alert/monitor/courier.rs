@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use woodward_host::os::clock;
+use woodward_host::record::format::{is_within, printable};
+use woodward_host::record::{EXCERPT_WINDOW, excerpt};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::task::boxed;
+use woodward_runtime::Handle;
 
 use super::full_disk::full_mount_points;
 use super::ledger::Item;
@@ -12,12 +18,6 @@ use super::tracker::Label;
 use super::{Attachment, Options};
 use crate::alert::Alerter;
 use crate::alert::transport::DeliveryError;
-use crate::os::clock;
-use crate::record::format::{is_within, printable};
-use crate::record::{EXCERPT_WINDOW, excerpt};
-use crate::runtime::Handle;
-use crate::util::secrets::hide;
-use crate::util::task::boxed;
 
 /// The number of output lines that a message quotes for a problem.
 pub(super) const QUOTED_LINES: usize = 5;
@@ -150,6 +150,7 @@ impl Courier {
                     Err(why) => {
                         let name = channel.transport.name();
                         tracing::warn!(
+                            target: "woodward::alert::monitor::courier",
                             way = name,
                             subject = notification.subject,
                             %why,

@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use woodward_engine::{Exit, Reason};
+use woodward_host::record::analysis::condition::{CRITICAL_AFTER, ProblemKind, RowFault};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::meaning::Meaning;
+use woodward_host::record::events::typed::{EventData, External, RevisionCause, RevisionState};
+use woodward_host::record::format::{is_within, range_within};
+use woodward_host::record::state::STEADY_AFTER;
+use woodward_model::plan::ChildPath;
 
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::Tracker;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::{CRITICAL_AFTER, ProblemKind, RowFault};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::meaning::Meaning;
-use crate::record::events::typed::{EventData, External, RevisionCause, RevisionState};
-use crate::record::format::{is_within, range_within};
-use crate::record::state::STEADY_AFTER;
 
 /// A service may exit successfully in order to be restarted, but not more often than this.
 const RECYCLE_EVERY: u64 = 60_000;
@@ -502,8 +502,9 @@ fn is_unplanned(restart: &FactLine) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use woodward_host::record::events::typed::End;
+
     use super::*;
-    use crate::record::events::typed::End;
 
     #[test]
     fn only_a_fault_that_began_with_the_new_revision_is_blamed_on_the_deploy() {

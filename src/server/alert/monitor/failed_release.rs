@@ -1,8 +1,9 @@
 //! The fault of a host whose next start would run a release that has failed.
 
+use woodward_host::record::analysis::condition::{ProblemKind, RowFault};
+use woodward_runtime::Handle;
+
 use super::finding::{Advice, Finding};
-use crate::record::analysis::condition::{ProblemKind, RowFault};
-use crate::runtime::Handle;
 
 /// In this many milliseconds, a script or `apply -H` can restore the files without causing an
 /// alert.

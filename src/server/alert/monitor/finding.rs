@@ -4,15 +4,14 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
-
-use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
-use crate::record::analysis::problems::{OpenProblem, summary};
-use crate::record::format::is_within;
-use crate::record::state::{Cause, RootCause};
+use woodward_host::record::analysis::condition::{Condition, ProblemKind, RowFault};
+use woodward_host::record::analysis::problems::{OpenProblem, summary};
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::{Cause, RootCause};
 
 /// A fault, with what the rules for rows cannot know about it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Finding {
+pub struct Finding {
     #[serde(flatten)]
     pub fault: RowFault,
     /// The headline, if the kind does not determine it.
@@ -27,7 +26,7 @@ pub(crate) struct Finding {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Advice {
+pub struct Advice {
     pub command: String,
     pub text: String,
 }
@@ -35,17 +34,17 @@ pub(crate) struct Advice {
 /// The details of a fault of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ClusterDetails {
+pub struct ClusterDetails {
     /// The previous and the next node of a failover group.
-    pub route: Option<[String; 2]>,
+    pub(crate) route: Option<[String; 2]>,
     /// The headline and the kind of event for the end of the problem.
-    pub recovery: String,
-    pub recovery_kind: String,
+    pub(crate) recovery: String,
+    pub(crate) recovery_kind: String,
     /// Whether another node announces the problem, so that operators get one message.
-    pub is_delegated: bool,
+    pub(crate) is_delegated: bool,
     /// What identifies the problem within its kind, if its group does not.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub subject: String,
+    pub(crate) subject: String,
 }
 
 impl From<RowFault> for Finding {
@@ -108,28 +107,28 @@ pub(crate) fn key_of(kind: &ProblemKind, group: &str) -> String {
 
 /// What is wrong at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Survey {
+pub struct Survey {
     pub faults: Vec<Finding>,
     /// The conditions, by key, that decide whether a problem without a fault is over. A removed
     /// path has none.
     pub conditions: HashMap<String, Condition>,
     /// The failover groups whose trees this node has.
-    pub groups: BTreeSet<String>,
+    pub(crate) groups: BTreeSet<String>,
     /// The failover groups that another node has.
-    pub elsewhere: Vec<String>,
+    pub(crate) elsewhere: Vec<String>,
     /// The failover groups that have given up on this node.
-    pub given_up: Vec<String>,
+    pub(crate) given_up: Vec<String>,
     /// The root causes of the children that are down on purpose, or do no work under a hold, by
     /// path.
-    pub planned_roots: HashMap<String, RootCause>,
+    pub(crate) planned_roots: HashMap<String, RootCause>,
     /// The root causes of open problems that have not shown yet that they work.
-    pub unproven: HashSet<String>,
+    pub(crate) unproven: HashSet<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is
     /// leaving.
-    pub is_cluster_unknown: bool,
+    pub(crate) is_cluster_unknown: bool,
     /// Whether the daemon is shutting down, so that the rows do not show which services would
     /// work.
-    pub is_shutting_down: bool,
+    pub(crate) is_shutting_down: bool,
 }
 
 impl Survey {

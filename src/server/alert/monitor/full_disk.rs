@@ -5,14 +5,14 @@ use std::io;
 use std::path::Path;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
+use woodward_host::record::analysis::condition::RowFault;
+use woodward_host::record::format::printable;
+use woodward_host::record::{EXCERPT_WINDOW, excerpt};
+use woodward_model::util::input::hang;
+use woodward_model::util::mounts;
+use woodward_runtime::Handle;
 
 use super::courier::QUOTED_LINES;
-use crate::record::analysis::condition::RowFault;
-use crate::record::format::printable;
-use crate::record::{EXCERPT_WINDOW, excerpt};
-use crate::runtime::Handle;
-use crate::util::input::hang;
-use crate::util::mounts;
 
 /// The file systems that are queried besides the root. An alert must not wait for a file server.
 const LOCAL: [&str; 10] =

@@ -5,7 +5,7 @@ use super::state::MonitorState;
 
 /// Checks that the state survives a round trip, and that a daemon which continues with it lists
 /// each problem once and ends each silence.
-pub(crate) fn stored_alerts(data: &[u8]) {
+pub fn stored_alerts(data: &[u8]) {
     let Ok(mut state) = serde_json::from_slice::<MonitorState>(data) else { return };
     let json = serde_json::to_vec(&state).expect("the state has a JSON form");
     assert_eq!(serde_json::from_slice::<MonitorState>(&json).ok().as_ref(), Some(&state));

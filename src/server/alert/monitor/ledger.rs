@@ -7,13 +7,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::analysis::condition::ProblemKind;
+use woodward_host::record::analysis::problems::Severity;
+use woodward_host::record::state::Cause;
+use woodward_model::util::sort::{CollectMap, StableSort};
 
 use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
-use crate::record::analysis::condition::ProblemKind;
-use crate::record::analysis::problems::Severity;
-use crate::record::state::Cause;
-use crate::util::sort::{CollectMap, StableSort};
 
 /// The least time between a message and the next one about a critical problem, a recovery or the
 /// cluster.

@@ -1,16 +1,16 @@
 //! Writes the message about a list of problems.
 
 use serde_json::{Value, json};
+use woodward_host::record::analysis::condition::{Condition, ProblemKind};
+use woodward_host::record::analysis::problems::{Severity, name_first};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::rfc3339;
+use woodward_host::record::state::Cause;
 
 use super::finding::Finding;
 use super::ledger::{Item, Occasion};
 use super::tracker::{Label, Phase};
 use crate::alert::notification::{Alert, AlertResolution, Notification, clip, one_line};
-use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::record::analysis::problems::{Severity, name_first};
-use crate::record::events::kinds::EventKind;
-use crate::record::format::rfc3339;
-use crate::record::state::Cause;
 
 /// The number of problems that a message lists. With the limits below, it keeps a message small
 /// enough for a pipe.

@@ -9,14 +9,37 @@
 //!
 //! `tracker`, `silences` and `ledger` are pure state machines, and `state` combines them. `task`
 //! feeds them, and `store` keeps them for the next daemon.
+//!
+//! # The path of a problem
+//!
+//! In this example a service is parked after it has exceeded its restart limit.
+//!
+//! 1. The dispatcher publishes the service's typed record (`host/record/state`): what is wanted,
+//!    what is actual, and the cause.
+//! 2. The event wakes the monitor (`server/alert/monitor/task.rs`), which surveys the view within a
+//!    second.
+//! 3. The rules in `host/record/analysis/condition` group the services that are down by their root
+//!    cause, and return a *fault* for each group. One rule needs no known cause: a child that is
+//!    wanted and does no work is a fault, unless `excuses.rs` has an excuse for it. Siblings that
+//!    were stopped for a failure stay in its problem until they are back (`siblings.rs`).
+//!    `server/alert/monitor/events.rs` adds the faults that only events show, and
+//!    `server/cluster/problems` adds those of the cluster.
+//! 4. The tracker (`server/alert/monitor/tracker.rs`) opens a *problem* when a fault has lasted,
+//!    and closes it when the service works again (`host/record/state/proof.rs`). Both changes are
+//!    recorded as events, which `incidents` reads.
+//! 5. `server/control/problems.rs` serves the list of open problems to `status`, `top`, the web
+//!    console and the metrics.
+//! 6. Each alert channel has a ledger of what it was sent (`server/alert/monitor/ledger.rs`), which
+//!    treats the problems of one incident as one (`related.rs`). It decides when `courier.rs`
+//!    delivers a message. Problems and ledgers are stored, so a new daemon continues with them.
 
 mod courier;
 mod events;
 mod failed_release;
-pub(crate) mod finding;
+pub mod finding;
 mod full_disk;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod ledger;
 mod message;
 #[cfg(test)]
@@ -39,17 +62,17 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use woodward_host::record::Who;
+use woodward_host::record::analysis::problems::{ProblemList, Silence};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
 
 use super::Alerter;
-use crate::record::Who;
-use crate::record::analysis::problems::{ProblemList, Silence};
-use crate::runtime::Handle;
-use crate::util::task::spawn;
 use finding::{Finding, Survey};
 
 /// What the monitor watches, and its settings. The default watches only what a cluster reports.
 #[derive(Default)]
-pub(crate) struct Options {
+pub struct Options {
     /// The trees, and the directory of their run state.
     pub host: Option<(Handle, PathBuf)>,
     /// The interval at which a critical problem is repeated, or zero.
@@ -63,7 +86,7 @@ pub(crate) struct Options {
 
 /// The details of the one service that a monitor without trees reports on.
 #[derive(Clone, Default)]
-pub(crate) struct Attachment {
+pub struct Attachment {
     /// Its last lines of output, without secrets.
     pub lines: Vec<String>,
     pub runbook: Option<String>,
@@ -91,13 +114,13 @@ pub(crate) struct SilenceChange {
 
 /// The handle of the monitor's task. Requests return `None` once the daemon is exiting.
 #[derive(Clone, Debug)]
-pub(crate) struct Monitor {
+pub struct Monitor {
     inputs: UnboundedSender<Input>,
     is_empty: Arc<AtomicBool>,
 }
 
 /// A monitor whose task has not started yet. Its inputs wait until it has.
-pub(crate) struct Unstarted {
+pub struct Unstarted {
     inputs: UnboundedReceiver<Input>,
     is_empty: Arc<AtomicBool>,
 }
@@ -105,13 +128,13 @@ pub(crate) struct Unstarted {
 impl Unstarted {
     /// Starts the task, which runs until [`Monitor::finish`] is called or the last handle is
     /// dropped.
-    pub(crate) fn start(self, alerter: Alerter, options: Options) -> JoinHandle<()> {
+    pub fn start(self, alerter: Alerter, options: Options) -> JoinHandle<()> {
         spawn(task::run(alerter, options, self))
     }
 }
 
 impl Monitor {
-    pub(crate) fn prepare() -> (Monitor, Unstarted) {
+    pub fn prepare() -> (Monitor, Unstarted) {
         let (sender, receiver) = unbounded_channel();
         let is_empty = Arc::<AtomicBool>::default();
 
@@ -128,7 +151,7 @@ impl Monitor {
     }
 
     /// Returns the problems that are open at this moment.
-    pub(crate) async fn list(&self) -> Option<ProblemList> {
+    pub async fn list(&self) -> Option<ProblemList> {
         let (reply, list) = oneshot::channel();
         self.post(Input::List(reply));
 
@@ -149,7 +172,7 @@ impl Monitor {
     }
 
     /// Replaces what is known about the cluster.
-    pub(crate) fn report_cluster(&self, survey: Survey) {
+    pub fn report_cluster(&self, survey: Survey) {
         self.post(Input::Cluster(survey));
     }
 
@@ -159,7 +182,7 @@ impl Monitor {
     }
 
     /// Makes the task send the remaining alerts and exit.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         self.post(Input::Finish);
     }
 

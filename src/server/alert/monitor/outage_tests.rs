@@ -6,17 +6,17 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use woodward_engine::Time;
+use woodward_host::record::analysis::availability::{Replay, availability};
+use woodward_host::record::analysis::condition::Conditions;
+use woodward_host::record::analysis::problems::Silence;
+use woodward_host::record::state::Moment;
+use woodward_runtime::status::testing::{
+    BROKER, DRIVER, RECORDER, SERVER, UPLOAD, VirtualHost, WRITER,
+};
 
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
 use super::state::MonitorState;
-use crate::record::analysis::availability::{Replay, availability};
-use crate::record::analysis::condition::Conditions;
-use crate::record::analysis::problems::Silence;
-use crate::record::state::Moment;
-use crate::runtime::status::testing::{
-    BROKER, DRIVER, RECORDER, SERVER, UPLOAD, VirtualHost, WRITER,
-};
 
 const STEP: u64 = 2500;
 const MINUTE: u64 = 60_000;

@@ -10,12 +10,13 @@
 
 use std::ops::Bound;
 
-use super::tracker::{FLAP_WINDOW, Problem, Tracker};
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::ProblemKind::{
+use woodward_host::record::analysis::condition::ProblemKind::{
     BusyExpired, BusyOverdue, GroupBroken, JobFailed, StoreAway, TermOver, TreeEnded,
 };
-use crate::record::format::{is_within, range_within};
+use woodward_host::record::format::{is_within, range_within};
+use woodward_model::plan::ChildPath;
+
+use super::tracker::{FLAP_WINDOW, Problem, Tracker};
 
 /// The keys of events, of the host and of the cluster sort before this, and paths after it.
 const FIRST_PATH: &str = ",";

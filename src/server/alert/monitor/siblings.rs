@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use woodward_host::record::analysis::condition::{Certainty, RowFault};
+
 use super::finding::{Finding, Survey};
 use super::tracker::Tracker;
-use crate::record::analysis::condition::{Certainty, RowFault};
 
 impl Tracker {
     /// Adds the stopped siblings of a survey to the other `faults`, which are by key. Returns the

@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::analysis::condition::RowFault;
+use woodward_host::record::analysis::problems::Silence;
+use woodward_host::record::format::is_within;
+use woodward_model::plan::ChildPath;
 
 use super::tracker::Tracker;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::RowFault;
-use crate::record::analysis::problems::Silence;
-use crate::record::format::is_within;
 
 /// How long after a boot services may wait for a silenced problem before it counts as having spread
 /// to them.

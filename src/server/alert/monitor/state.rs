@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::analysis::condition::{ProblemKind, RowFault};
+use woodward_host::record::analysis::problems::{OpenProblem, ProblemList};
+use woodward_model::util::sort::StableSort;
 
 use super::finding::{Advice, Finding, Survey};
 use super::ledger::AlertLedger;
 use super::silences::Silences;
 use super::tracker::{Phase, Problem, Tracker};
-use crate::record::analysis::condition::{ProblemKind, RowFault};
-use crate::record::analysis::problems::{OpenProblem, ProblemList};
-use crate::util::sort::StableSort;
 
 /// The number of single events that may wait for one channel.
 const MAX_WAITING_EVENTS: usize = 64;

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_model::util::input::hang;
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::Handle;
+use woodward_runtime::durable::{Content, Data, Durable, read_json};
+
 use super::state::MonitorState;
-use crate::runtime::Handle;
-use crate::runtime::durable::{Content, Data, Durable, read_json};
-use crate::util::input::hang;
-use crate::util::task::spawn_blocking;
 
 const FILE: &str = "alerts.json";
 /// How long a daemon that is starting waits for the disk.

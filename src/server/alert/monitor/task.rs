@@ -9,6 +9,17 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
+use woodward_host::os::clock;
+use woodward_host::record::Who;
+use woodward_host::record::analysis::condition::{Condition, ProblemKind};
+use woodward_host::record::analysis::problems::{ProblemList, Severity, Silence};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{EventData, ProblemEntry};
+use woodward_host::record::format::{is_within, span};
+use woodward_host::record::state::{Cause, Moment};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
 
 use super::courier::{Attempt, Courier};
 use super::events::EventReader;
@@ -20,17 +31,6 @@ use super::store::Store;
 use super::tracker::{Problem, Tracker};
 use super::{Input, Options, SilenceChange, Unstarted};
 use crate::alert::Alerter;
-use crate::os::clock;
-use crate::record::Who;
-use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::record::analysis::problems::{ProblemList, Severity, Silence};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{EventData, ProblemEntry};
-use crate::record::format::{is_within, span};
-use crate::record::state::{Cause, Moment};
-use crate::runtime::Handle;
-use crate::util::task::spawn;
 
 /// The interval between surveys while something is changing, and the longest delay after an event.
 const TICK: Duration = Duration::from_secs(1);

@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use super::finding::{Finding, Survey};
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::{
+use woodward_host::record::analysis::condition::{
     CRITICAL_AFTER, Certainty, Condition, PROBLEM_AFTER, ProblemKind, RowFault,
 };
-use crate::record::analysis::problems::{OpenProblem, Severity};
-use crate::record::format::{is_within, range_within};
-use crate::record::state::{ChildState, Moment, STEADY_AFTER, Wanted};
-use crate::record::view::{Kind, State};
-use crate::util::sort::CollectMap;
+use woodward_host::record::analysis::problems::{OpenProblem, Severity};
+use woodward_host::record::format::{is_within, range_within};
+use woodward_host::record::state::{ChildState, Moment, STEADY_AFTER, Wanted};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::CollectMap;
+
+use super::finding::{Finding, Survey};
 
 /// How long a failure must last. Most incidents are over by then.
 pub(super) const FAILED_FOR: u64 = 3_000;

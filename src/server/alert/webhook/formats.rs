@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
+use woodward_host::record::analysis::problems::Severity;
+use woodward_host::record::format::rfc3339;
+use woodward_host::settings::WebhookFormat;
+use woodward_model::util::sort::{CollectMap, StableSort};
 
 use super::super::notification::{Alert, AlertResolution, Notification, clip};
-use crate::record::analysis::problems::Severity;
-use crate::record::format::rfc3339;
-use crate::settings::WebhookFormat;
-use crate::util::sort::{CollectMap, StableSort};
 
 const MINUTE: u64 = 60_000;
 

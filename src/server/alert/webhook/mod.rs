@@ -17,17 +17,17 @@ use hyper::{Method, StatusCode};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use url::Position;
+use woodward_host::net::http::{Connection, Place};
+use woodward_host::net::tls::{Files, Tls};
+use woodward_host::os::clock;
+use woodward_host::settings::WebhookFormat;
+use woodward_model::util::secrets::{HIDDEN, hide_webhook};
+use woodward_model::util::task::spawn_blocking;
 
 use super::Settings;
 use super::address::{Address, read_secret};
 use super::notification::{Notification, one_line};
 use super::transport::{DeliveryError, Receipt};
-use crate::net::http::{Connection, Place};
-use crate::net::tls::{Files, Tls};
-use crate::os::clock;
-use crate::settings::WebhookFormat;
-use crate::util::secrets::{HIDDEN, hide_webhook};
-use crate::util::task::spawn_blocking;
 use proxy::Proxy;
 
 /// After this time the next address of the host is tried.
@@ -251,7 +251,7 @@ fn basic(login: &str) -> String {
 fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut headers: Vec<(String, String)> = Vec::new();
     for part in text.split(',').filter(|part| !part.trim().is_empty()) {
-        match (crate::settings::headers::split(part), headers.last_mut()) {
+        match (woodward_host::settings::headers::split(part), headers.last_mut()) {
             (Some((name, value)), _) => headers.push((name.to_ascii_lowercase(), value.to_owned())),
             (None, Some((_, value))) => *value += &format!(",{}", part.trim_end()),
             (None, None) => {

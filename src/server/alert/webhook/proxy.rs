@@ -3,11 +3,11 @@
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use tokio::net::TcpStream;
+use woodward_host::net::http::{Place, is_loopback, tunnel};
 
 use super::super::address::Address;
 use super::super::notification::one_line;
 use super::{basic, connect_to};
-use crate::net::http::{Place, is_loopback, tunnel};
 
 /// An HTTP proxy.
 pub(super) struct Proxy {

@@ -21,11 +21,10 @@ pub mod nodes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{EventData, OrNull};
-use crate::util::sort::{CollectMap, StableSort};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{EventData, OrNull};
+use woodward_model::util::sort::{CollectMap, StableSort};
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
@@ -33,7 +32,7 @@ pub struct NodeLog {
     /// The most recent name of the node.
     pub node: String,
     /// The events, in the order in which they were written.
-    pub facts: Vec<FactLine>,
+    pub(crate) facts: Vec<FactLine>,
 }
 
 /// The result of auditing one group.
@@ -55,7 +54,7 @@ pub struct Audit {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct EpochRun {
     /// The epoch number.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The name that the node had at the time.
     pub node: String,
     /// The start by that node's wall clock, in milliseconds since 1970.
@@ -63,7 +62,7 @@ pub struct EpochRun {
     /// The end by the same clock, or null if no end was logged.
     pub until: Option<u64>,
     /// Describes how the run ended.
-    pub how: String,
+    pub(crate) how: String,
     /// The index of the log that the run comes from.
     #[serde(skip)]
     record: usize,
@@ -79,7 +78,7 @@ pub struct EpochRun {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Proof {
     /// The later epoch.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The kind of proof: `order`, `cause` or `clocks`.
     pub by: &'static str,
     /// The milliseconds from the end of the earlier run to the start of the later one, by their
@@ -356,7 +355,7 @@ impl Auditor<'_> {
 /// What is known about the offsets between the nodes' wall clocks. A node is identified by the
 /// index of its log.
 #[derive(Debug)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     /// The largest assumed difference between two clocks beyond their measured offset, in
     /// milliseconds.
     error: u64,

@@ -11,11 +11,12 @@
 
 use std::collections::{HashMap, HashSet};
 
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::EventData;
+use woodward_model::util::sort::StableSort;
+
 use super::NodeLog;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::EventData;
-use crate::util::sort::StableSort;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of
 /// itself.

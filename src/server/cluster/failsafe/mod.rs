@@ -16,14 +16,14 @@ use tokio::task::JoinSet;
 use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::{Config, Message, Status};
 use woodward_engine::cluster::{Cluster, Name};
+use woodward_host::os::clock;
+use woodward_host::record::Record;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::Plan;
+use woodward_model::util::task::boxed;
 
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::record::Record;
-use crate::record::events::kinds::EventKind;
-use crate::util::task::boxed;
-#[cfg(any(test, fuzzing))]
-pub(crate) use wire::fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub use wire::fuzz;
 use wire::{Key, MAX_SIZE};
 
 /// The shortest secret that is accepted, in bytes.
@@ -71,8 +71,8 @@ impl Port {
             "write the output of `openssl rand -hex 32` to that file, and copy it to all nodes";
         let problem =
             |why: String| (format!("the failsafe key {}: {why}", key_file.display()), hint);
-        let secret =
-            crate::settings::file::read(key_file).map_err(|error| problem(error.to_string()))?;
+        let secret = woodward_host::settings::file::read(key_file)
+            .map_err(|error| problem(error.to_string()))?;
         if secret.trim_ascii().len() < MIN_SECRET_SIZE {
             return Err(problem(format!("it is shorter than {MIN_SECRET_SIZE} bytes")));
         }
@@ -120,7 +120,7 @@ impl Port {
                 let _ = messages.send(message).await;
             } else if !has_warned {
                 has_warned = true;
-                tracing::warn!(%from, "a failsafe message was not authentic; all nodes need the same key");
+                tracing::warn!(target: "woodward::cluster::failsafe", %from, "a failsafe message was not authentic; all nodes need the same key");
             }
         }
     }

@@ -117,8 +117,8 @@ impl Key {
 /// round trip.
 ///
 /// The fuzzer cannot guess a tag, so the input is also signed.
-#[cfg(any(test, fuzzing))]
-pub(crate) fn fuzz(data: &[u8]) {
+#[cfg(any(test, feature = "testing"))]
+pub fn fuzz(data: &[u8]) {
     let key = Key::new("c", b"secret");
     assert_eq!(key.decode(data), None);
     let signed = key.sign(data);

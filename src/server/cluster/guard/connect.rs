@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use woodward_model::util::report::{Code, Failure, print_stderr};
 
 use super::preamble::{MAX_LINE, Preamble, parse_response};
-use crate::util::report::{Code, Failure, print_stderr};
 
 /// How long the proxy may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub struct Args {
 }
 
 /// Runs `guard connect`.
-pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
+pub fn run(args: Args) -> Result<ExitCode, Failure> {
     let group = super::group(args.group.as_ref())?;
     super::token()?;
 

@@ -25,10 +25,10 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use crate::os::failover::dead_man_timer::{BoundCommand, DeadManTimer};
-use crate::util::atomic_file::{self, Access, Staged};
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::quantities;
+use woodward_host::os::failover::dead_man_timer::{BoundCommand, DeadManTimer};
+use woodward_model::util::atomic_file::{self, Access, Staged};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::values::quantities;
 
 const HEADER: &str = "woodward lock 1";
 /// The delay before an incomplete file is read once more.
@@ -60,7 +60,7 @@ pub struct Args {
 }
 
 /// Runs `guard lock`: takes the lock, then runs the command until it exits or the lock is lost.
-pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
+pub fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
         return Err(Failure::usage(
             "cannot guard: --fuse must be at least twice as long as --every",

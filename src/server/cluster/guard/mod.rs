@@ -5,14 +5,14 @@
 //! group starts on any node. A client is refused if its token is lower than one that the guard has
 //! already seen.
 
-pub(crate) mod connect;
-pub(crate) mod lock;
+pub mod connect;
+pub mod lock;
 mod preamble;
-pub(crate) mod proxy;
+pub mod proxy;
 
 use std::path::PathBuf;
 
-use crate::util::report::{Code, Failure};
+use woodward_model::util::report::{Code, Failure};
 
 /// Returns this process's fencing token. The token file has priority over the environment, because
 /// the file is updated when a running group gets a new epoch.

@@ -22,15 +22,15 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use woodward_host::settings;
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
 use crate::control::places::Host;
-use crate::settings;
-use crate::util::atomic_file;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The timeout for receiving the preamble, and for connecting to the resource.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ pub struct Args {
 }
 
 /// Runs `guard proxy` until the process is killed.
-pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
+pub fn run(args: Args) -> Result<ExitCode, Failure> {
     let file = match args.state {
         Some(file) => file,
         None => default_state_file(&args.listen)?,
@@ -416,7 +416,7 @@ mod tests {
         newest.admit("b", 3).expect("of another group");
         assert!(open().is_err(), "it is in use");
         drop(newest);
-        crate::os::testing::wait_for_pending_execs();
+        woodward_host::os::testing::wait_for_pending_execs();
         let mut newest = open().expect("it can be used again");
         assert!(
             newest.admit("a", 6).is_err()

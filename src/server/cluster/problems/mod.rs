@@ -18,13 +18,13 @@ use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::register::{Owner, Phase, Why};
 use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, HeartbeatStatus, Name, View};
+use woodward_host::record::analysis::condition::{Condition, ProblemKind};
+use woodward_runtime::recovery::applied::Source;
 
 use super::messages;
 use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::cluster::lookup::heartbeat_status;
-use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::runtime::recovery::applied::Source;
 pub(super) use release::ReleaseChange;
 
 /// How long a fault must last, in milliseconds, if waiting does not help.

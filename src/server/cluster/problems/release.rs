@@ -3,16 +3,16 @@
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{Fact, Group, Name, Register, View};
+use woodward_host::record::analysis::condition::{Condition, ProblemKind};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_model::util::secrets::hide_value;
+use woodward_runtime::recovery::applied::Source;
 
 use super::{GENERAL, after, is_alive, texts};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::{last_owner, release_obstacle};
-use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::runtime::recovery::applied::Source;
-use crate::util::secrets::hide_value;
 
 /// The time for an operator who deploys on one node after another to reach the standby.
 const NEXT_NODE: u64 = 15_000;

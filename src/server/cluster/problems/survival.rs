@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Key, Name, Published, Value};
+use woodward_host::record::analysis::condition::{Condition, ProblemKind};
 
 use super::{CERTAIN, GENERAL, after, texts};
 use crate::alert::monitor::finding::{Survey, key_of};
 use crate::cluster::lookup::node_of;
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::{Evidence, lack_of};
-use crate::record::analysis::condition::{Condition, ProblemKind};
 
 /// The time for a daemon to come back, or for a deploy to copy its last files.
 const BRIEF: u64 = 15_000;

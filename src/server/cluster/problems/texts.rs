@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Fact, Name};
+use woodward_host::record::analysis::condition::{ProblemKind, RowFault};
+use woodward_host::record::analysis::problems::Severity::{self, Critical, Warning};
+use woodward_host::record::events::kinds::EventKind;
 
 use crate::alert::monitor::finding::{Advice, ClusterDetails, Finding};
 use crate::cluster::messages;
 use crate::cluster::store::etcd::inventory::Contact;
 use crate::cluster::store::etcd::{is_full, is_separate};
 use crate::cluster::survival::obstacle::{Obstacle, stale_mount_advice};
-use crate::record::analysis::condition::{ProblemKind, RowFault};
-use crate::record::analysis::problems::Severity::{self, Critical, Warning};
-use crate::record::events::kinds::EventKind;
 
 const NO_NODE: &str = "no node";
 const SEPARATE_ADVICE: &str =

@@ -94,7 +94,7 @@ impl Prefix {
     }
 
     /// Decodes a key. Returns `None` if it is not a known key of this cluster.
-    pub fn read_key(&self, key: &str) -> Option<Key> {
+    pub(crate) fn read_key(&self, key: &str) -> Option<Key> {
         let words: Vec<&str> = key.strip_prefix(&self.0)?.split('/').collect();
         if words.iter().any(|word| word.is_empty()) {
             return None;

@@ -8,14 +8,15 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_model::plan::container::{Root, is_internal_hook};
+use woodward_model::plan::mounts::{declared_points, mountable_line};
+use woodward_model::plan::programs::{self, DEFAULT_PATH};
+use woodward_model::plan::{Health, Probe, WorkerPlan, accounts, command_line};
+use woodward_model::tree::named_files::had_files;
+use woodward_model::util::input::hang;
+use woodward_model::util::mounts::Mount;
+
 use super::usage::{Host, Usage};
-use crate::plan::container::{Root, is_internal_hook};
-use crate::plan::mounts::{declared_points, mountable_line};
-use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::plan::{Health, Probe, WorkerPlan, accounts, command_line};
-use crate::tree::named_files::had_files;
-use crate::util::input::hang;
-use crate::util::mounts::Mount;
 
 /// The most missing things that are named. They are published in etcd.
 const MAX_NAMED: usize = 3;

@@ -9,6 +9,15 @@ use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::cluster::{Name, Published, View};
+use woodward_host::os::failover::net::{NetError, address};
+use woodward_host::os::{Os, clock};
+use woodward_host::record::format::rfc3339;
+use woodward_host::record::state::{Cause, Moment};
+use woodward_model::plan::mounts::declared_points;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
+use woodward_runtime::Handle;
 
 use super::self_check::{GroupCheck, SelfCheck, digest};
 use super::usage::{Host, OwnSockets, Usage};
@@ -16,15 +25,6 @@ use super::{EtcdState, host, is_active_here, last_owner};
 use crate::cluster::fence_checks::{FenceCheck, can_fence};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::inventory::Inventory;
-use crate::os::failover::net::{NetError, address};
-use crate::os::{Os, clock};
-use crate::plan::mounts::declared_points;
-use crate::record::format::rfc3339;
-use crate::record::state::{Cause, Moment};
-use crate::runtime::Handle;
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 
 const HOST_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while a mount or a data directory is missing. An operator may provide it and move

@@ -29,11 +29,11 @@ use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{
     Fencing, Foreseen, Group, HeartbeatStatus, Name, Published, Register, View,
 };
+use woodward_host::record::format::rfc3339;
+use woodward_model::util::sort::CollectMap;
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
 use crate::cluster::lookup::{heartbeat_status, is_in_phase, node_of};
-use crate::record::format::rfc3339;
-use crate::util::sort::CollectMap;
 use obstacle::Obstacle;
 
 /// etcd counts as nearly full from this share of its quota, in percent.
@@ -51,7 +51,7 @@ pub(crate) struct EtcdState {
 /// Whether a group would survive the loss of its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
+pub enum Answer {
     Yes,
     No,
     #[serde(other)]
@@ -60,17 +60,17 @@ pub(crate) enum Answer {
 
 /// The verdict on one group, as the API reports it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Survival {
+pub struct Survival {
     pub verdict: Answer,
     /// A clause that names the node that would take over, or that says why none would.
-    pub reason: String,
+    pub(crate) reason: String,
     /// What an operator should do, unless the verdict is yes.
     pub advice: Option<String>,
     /// Whether only decisions of operators are in the way.
     pub planned: bool,
     /// When the node that would take over last ran its release of the group, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_ran: Option<String>,
+    pub(crate) last_ran: Option<String>,
     /// For each standby that has found an obstacle on its host, that obstacle as a clause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub standby_obstacles: BTreeMap<String, String>,
@@ -78,7 +78,7 @@ pub(crate) struct Survival {
 
 impl Survival {
     /// Returns the verdict as a clause whose subject is the group, which runs on `host`.
-    pub(crate) fn describe(&self, host: &str) -> String {
+    pub fn describe(&self, host: &str) -> String {
         let reason = &self.reason;
         let proof = match &self.last_ran {
             Some(time) => format!("and last ran this release at {}", time.replace(".000", "")),

@@ -2,9 +2,9 @@
 //! each.
 
 use woodward_engine::cluster::Name;
+use woodward_model::util::values::quantities::show_size;
 
 use crate::cluster::store::etcd::inventory::Usage;
-use crate::util::values::quantities::show_size;
 
 /// One reason against a failover, or one thing that is not known about it.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use woodward_engine::cluster::{Check, Name, Published};
-
-use crate::util::values::fnv1a;
+use woodward_model::util::values::fnv1a;
 
 /// The results of this node's checks for one group.
 #[derive(Clone, Debug, Default, PartialEq)]

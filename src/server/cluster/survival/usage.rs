@@ -10,14 +10,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-
-use crate::os::channels::listeners::Listeners;
-use crate::os::{TreeGroup, clock, procfs};
-use crate::plan::{ChildPath, Health, WorkerPlan, accounts, external, sockets};
-use crate::runtime::probes::readiness::probed_address;
-use crate::util::fstab::{self, BareMounts};
-use crate::util::input::hang;
-use crate::util::mounts::{self, Mount};
+use woodward_host::os::channels::listeners::Listeners;
+use woodward_host::os::{TreeGroup, clock, procfs};
+use woodward_model::plan::{ChildPath, Health, WorkerPlan, accounts, external, sockets};
+use woodward_model::util::fstab::{self, BareMounts};
+use woodward_model::util::input::hang;
+use woodward_model::util::mounts::{self, Mount};
+use woodward_runtime::probes::readiness::probed_address;
 
 /// The most directories and ports that are published for a group.
 const MAX_ENTRIES: usize = 100;
@@ -230,8 +229,9 @@ impl Usage {
 mod tests {
     use std::net::TcpListener;
 
+    use woodward_model::plan::Probe;
+
     use super::*;
-    use crate::plan::Probe;
 
     #[test]
     fn a_port_is_an_obstacle_only_if_the_service_listens_on_it_in_another_network() {

@@ -7,15 +7,15 @@ use tokio::sync::oneshot;
 use woodward_engine::ReqId;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Effect, Epoch, Event, Fact, Name, Request};
+use woodward_host::os::clock;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::task::boxed;
+use woodward_runtime::command;
 
 use super::{Task, explains_silence};
 use crate::cluster::runner::RunnerMessage;
 use crate::cluster::store::StoreError;
 use crate::cluster::{deferral, failovers, fence, fence_agents};
-use crate::os::clock;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::command;
-use crate::util::task::boxed;
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -215,7 +215,7 @@ impl Task {
                         }
                     }
                     Err(error @ StoreError::Away { .. }) => {
-                        tracing::info!(%error, "the cluster state has not been read from etcd")
+                        tracing::info!(target: "woodward::cluster::task::effects", %error, "the cluster state has not been read from etcd")
                     }
                 }
 

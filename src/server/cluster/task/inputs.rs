@@ -3,6 +3,13 @@
 
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Config, Event, Fencing, Key, Name, Request};
+use woodward_host::os::clock;
+use woodward_host::os::failover::lease::{LeaseEvent, Refusal};
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::print_stderr;
+use woodward_model::util::sync::Locked;
+use woodward_runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
 
 use super::Task;
 use super::parts::Requester;
@@ -10,13 +17,6 @@ use crate::cluster::handle::RequestMessage;
 use crate::cluster::runner::RunnerMessage;
 use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
-use crate::os::clock;
-use crate::os::failover::lease::{LeaseEvent, Refusal};
-use crate::plan::ChildPath;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::hosts::groups::{GroupEvent, GroupUpdate, failed_hooks};
-use crate::util::report::print_stderr;
-use crate::util::sync::Locked;
 
 impl Task {
     /// Handles the result of a job or a runner.
@@ -62,7 +62,10 @@ impl Task {
             failed_hooks::failure(&self.runners.context.run, group, is_obsolete).map(|why| {
                 let plans = self.dispatcher.plan_headers();
                 let plan = plans.iter().find(|plan| *plan.tree.id == **group);
-                crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
+                woodward_model::util::secrets::hide(
+                    plan.map_or(&[][..], |plan| &plan.secrets[..]),
+                    &why,
+                )
             });
 
         let is_pending = self.runners.context.unfinished.locked().contains(group);
@@ -180,7 +183,7 @@ impl Task {
     pub(super) fn handle_group_update(&mut self, update: GroupUpdate) {
         match update.what {
             GroupEvent::Wanted { by } => {
-                tracing::info!(group = %update.group, by = %by.by, "wanted up");
+                tracing::info!(target: "woodward::cluster::task::inputs", group = %update.group, by = %by.by, "wanted up");
                 self.submit_request(Request::Start { group: update.group }, Requester::Internal);
             }
             GroupEvent::Replanned => {

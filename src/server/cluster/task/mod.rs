@@ -36,6 +36,15 @@ use woodward_engine::Time;
 use woodward_engine::cluster::{
     Cluster, Config, DiskReport, Effect, Event, Fact, HeartbeatStatus, Name, Term, Timing, View,
 };
+use woodward_host::os::failover::lease::{Lease, LeaseEvent};
+use woodward_host::os::{Os, clock};
+use woodward_host::record::Record;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::util::task::boxed;
+use woodward_runtime::Handle;
+use woodward_runtime::changes::release::{Deployment, Releases};
+use woodward_runtime::hosts::directory;
+use woodward_runtime::hosts::groups::{GroupUpdate, failed_hooks};
 
 use self::parts::{Checks, Requests, Runners, StateReads, StoredFiles};
 use super::deaths::Deaths;
@@ -50,15 +59,6 @@ use super::shutdown::stop_times;
 use super::survival::inspector::Inspector;
 use super::{config, deferral, disks, failovers, messages};
 use crate::cluster::store::Store;
-use crate::os::failover::lease::{Lease, LeaseEvent};
-use crate::os::{Os, clock};
-use crate::record::Record;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::Handle;
-use crate::runtime::changes::release::{Deployment, Releases};
-use crate::runtime::hosts::directory;
-use crate::runtime::hosts::groups::{GroupUpdate, failed_hooks};
-use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);

@@ -8,6 +8,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use woodward_engine::ReqId;
 use woodward_engine::cluster::{Cluster, Epoch, Name};
+use woodward_model::util::task::boxed;
+use woodward_runtime::Handle;
 
 use crate::cluster::disk_uuids::Uuids;
 use crate::cluster::fence_checks::AgentChecks;
@@ -21,8 +23,6 @@ use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::{Snapshot, Store};
 use crate::cluster::survival::inspector::Inspector;
 use crate::cluster::survival::self_check::SelfCheck;
-use crate::runtime::Handle;
-use crate::util::task::boxed;
 
 /// The files from which a later daemon continues.
 pub(super) struct StoredFiles {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Epoch, Event, Key, Name, Register};
+use woodward_host::record::events::kinds::EventKind;
 
 use super::Task;
 use crate::cluster::memory::Aftermath;
 use crate::cluster::problems::texts;
-use crate::record::events::kinds::EventKind;
 
 impl Task {
     /// Returns whether an input event may change what this node remembers of etcd.

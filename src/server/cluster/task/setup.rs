@@ -9,6 +9,11 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Cluster, Config, Name, Saved, Timing, View};
+use woodward_host::os::clock;
+use woodward_host::os::failover::lease::Lease;
+use woodward_host::record::Record;
+use woodward_runtime::Handle;
+use woodward_runtime::changes::release::Releases;
 
 use super::Task;
 use super::parts::{Checks, Requests, Runners, StateReads, StoredFiles};
@@ -23,11 +28,6 @@ use crate::cluster::shutdown::EndedTermFile;
 use crate::cluster::stops::StopsFile;
 use crate::cluster::store::Store;
 use crate::cluster::{Prepared, config};
-use crate::os::clock;
-use crate::os::failover::lease::Lease;
-use crate::record::Record;
-use crate::runtime::Handle;
-use crate::runtime::changes::release::Releases;
 
 /// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use
 /// that daemon's timing, which is `recorded` if it saved that too.

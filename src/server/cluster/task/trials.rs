@@ -8,12 +8,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::AbortHandle;
 use woodward_engine::cluster::register::{Phase, Why};
 use woodward_engine::cluster::{Epoch, Event, Fact, Name};
+use woodward_model::util::task::boxed;
+use woodward_runtime::verdict::{self, Goal, Judge, Proof, Retries};
 
 use super::Task;
 use crate::cluster::conditions::trouble_in;
 use crate::cluster::starts::{Start, Starts};
-use crate::runtime::verdict::{self, Goal, Judge, Proof, Retries};
-use crate::util::task::boxed;
 
 /// A tree that terminates has this long to report it, so that its own reason counts and not the
 /// judge's.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Command {
+pub enum Command {
     #[default]
     Start,
     Stop,
@@ -30,11 +30,11 @@ impl Command {
         Command::Reload,
     ];
 
-    pub(crate) fn named(name: &str) -> Option<Command> {
+    pub fn named(name: &str) -> Option<Command> {
         Command::ALL.into_iter().find(|command| command.name() == name)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Command::Start => "start",
             Command::Stop => "stop",
@@ -52,7 +52,7 @@ impl Command {
     }
 
     /// Returns whether the command starts processes.
-    pub(crate) fn starts(self) -> bool {
+    pub fn starts(self) -> bool {
         matches!(self, Command::Start | Command::Restart)
     }
 }

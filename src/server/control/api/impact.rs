@@ -1,12 +1,11 @@
 //! The response to `GET /v1/impact`.
 
 use serde::{Deserialize, Serialize};
-
-use crate::record::work::WorkAtRisk;
+use woodward_host::record::work::WorkAtRisk;
 
 /// The consequences of the manual commands for one child. All paths are full paths, in start order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Impact {
+pub struct Impact {
     pub path: String,
     pub stop: StopImpact,
     pub restart: RestartImpact,
@@ -16,7 +15,7 @@ pub(crate) struct Impact {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CrashImpact {
+pub struct CrashImpact {
     /// The services that are started as a result, whether or not they run now.
     pub restarts: Vec<String>,
     /// The running services that stay down, which may include the one that crashes.
@@ -24,7 +23,7 @@ pub(crate) struct CrashImpact {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct StopImpact {
+pub struct StopImpact {
     /// The running services at or below the path and `siblings`.
     pub stops: Vec<String>,
     /// The siblings that stop first because of their `restart_with`, and return with the child.
@@ -41,9 +40,9 @@ pub(crate) struct StopImpact {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RestartImpact {
+pub struct RestartImpact {
     /// The siblings in the child's restart group, whatever their state.
-    pub siblings: Vec<String>,
+    pub(crate) siblings: Vec<String>,
     /// The siblings that restart even with `only`, because of their `restart_with`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with_only: Vec<String>,
@@ -51,7 +50,7 @@ pub(crate) struct RestartImpact {
     pub restarts: Vec<String>,
     /// The services that are down and are started.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub starts: Vec<String>,
+    pub(crate) starts: Vec<String>,
     /// The running services that are stopped and stay down, because they are temporary or lack a
     /// dependency.
     pub stops: Vec<String>,

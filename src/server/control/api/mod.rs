@@ -7,24 +7,25 @@
 mod command;
 mod impact;
 mod params;
-pub(crate) mod requests;
+pub mod requests;
 mod responses;
 #[cfg(feature = "full")]
 mod usage;
 
-use crate::util::report::Failure;
 use http::Method;
+#[cfg(feature = "full")]
+pub use woodward_model::util::report::ApiError;
+use woodward_model::util::report::Failure;
+pub use woodward_runtime::apply::Forecast;
+pub use woodward_runtime::changes::RevisionEntry;
+pub use woodward_runtime::changes::changed_code::ChangedCode;
+pub use woodward_runtime::supervisord::programs::Listing;
 
 #[cfg(feature = "full")]
-pub(crate) use crate::alert::ChannelStatus;
-pub(crate) use crate::runtime::apply::Forecast;
-pub(crate) use crate::runtime::changes::RevisionEntry;
-pub(crate) use crate::runtime::changes::changed_code::ChangedCode;
-pub(crate) use crate::runtime::supervisord::programs::Listing;
-#[cfg(feature = "full")]
-pub(crate) use crate::util::report::ApiError;
-pub(crate) use command::Command;
-pub(crate) use impact::{CrashImpact, Impact, RestartImpact, StopImpact};
+pub use crate::alert::ChannelStatus;
+pub use command::Command;
+pub use impact::{CrashImpact, Impact};
+pub(crate) use impact::{RestartImpact, StopImpact};
 pub(crate) use params::Params;
 pub use params::encode;
 pub use responses::*;
@@ -36,7 +37,7 @@ pub use usage::ChildUsage;
 pub(crate) const KEEP_WAITING: &str = "woodward-keep-waiting";
 
 /// The request of one route.
-pub(crate) trait Request: Clone + Default + Send + 'static {
+pub trait Request: Clone + Default + Send + 'static {
     /// The body of a successful response.
     type Response;
 
@@ -73,4 +74,4 @@ pub(crate) fn before_argument(address: &str) -> &str {
 
 /// A response of JSON lines, which is read as it arrives and without a timeout.
 #[derive(Clone)]
-pub(crate) struct Lines;
+pub struct Lines;

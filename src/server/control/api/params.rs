@@ -4,13 +4,13 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::util::report::Failure;
-use crate::util::values::quantities::duration;
+use woodward_model::util::report::Failure;
+use woodward_model::util::values::quantities::duration;
 
 /// The parameters of one request, on their way from a URL into its fields or from its fields into a
 /// URL. Each method does that for one field. A parameter that has its default is not written.
 #[derive(Debug)]
-pub(crate) struct Params {
+pub struct Params {
     is_writing: bool,
     /// The variable end of the address.
     argument: String,

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use woodward_host::record::Line;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::state::ChildState;
+use woodward_model::util::report::Failure;
+use woodward_runtime::apply::Forecast;
 
 use super::Command;
-use crate::record::Line;
-use crate::record::events::fact::FactLine;
-use crate::record::events::typed::EventData;
-use crate::record::state::ChildState;
-use crate::runtime::apply::Forecast;
-use crate::util::report::Failure;
 
 /// A daemon's description of itself, the response to `GET /v1`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct Daemon {
 impl Daemon {
     /// Returns whether this server only reports the status of native systemd units.
     #[cfg(feature = "full")]
-    pub(crate) fn is_for_units(&self) -> bool {
+    pub fn is_for_units(&self) -> bool {
         self.started.is_empty()
     }
 }
@@ -172,16 +172,16 @@ pub enum Step {
 
 impl Step {
     /// Returns an outcome without a row or any other details.
-    pub(crate) fn outcome(path: String, problem: Option<Failure>) -> Step {
+    pub fn outcome(path: String, problem: Option<Failure>) -> Step {
         Step::Outcome { path, row: None, problem, lines: Vec::new(), cut: None, revision: None }
     }
 
     /// Returns the line that replaces `count` events that the client was too slow for. It is an
     /// event, because older clients refuse any other kind of line.
-    pub(crate) fn skipped(count: u64) -> Step {
+    pub fn skipped(count: u64) -> Step {
         let text = format!("{count} events were skipped here; woodward events shows them");
         Step::Fact(FactLine::new(
-            crate::os::clock::wall(),
+            woodward_host::os::clock::wall(),
             0,
             "",
             0,
@@ -200,21 +200,21 @@ pub struct Dropped {
 
 /// The commands that apply to one child.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Offer {
+pub struct Offer {
     pub path: String,
     /// The commands that would have an effect now.
     pub actions: Vec<Command>,
     /// For the name of each command that can be undone exactly, the command that undoes it.
-    pub undo: BTreeMap<String, Command>,
+    pub(crate) undo: BTreeMap<String, Command>,
     /// Whether the child is a scheduled job, which `start` runs at once.
     pub job: bool,
 }
 
 /// Whether a stop or a restart would be refused now.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Prediction {
+pub struct Prediction {
     /// The full path of the child.
-    pub path: String,
+    pub(crate) path: String,
     /// The error that the command would end with.
     pub problem: Option<Failure>,
 }

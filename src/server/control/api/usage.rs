@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::os::cgroups::usage::Usage;
-use crate::record::analysis::tally::Restarted;
-use crate::record::state::ChildState;
+use woodward_host::os::cgroups::usage::Usage;
+use woodward_host::record::analysis::tally::Restarted;
+use woodward_host::record::state::ChildState;
 
 /// The resource usage and counters of one service or supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,7 +24,7 @@ pub struct ChildUsage {
 
 impl ChildUsage {
     /// Returns an entry with only the path and the generation filled in.
-    pub fn of(row: &ChildState) -> ChildUsage {
+    pub(crate) fn of(row: &ChildState) -> ChildUsage {
         ChildUsage { path: row.path.clone(), generation: row.generation, ..ChildUsage::default() }
     }
 }

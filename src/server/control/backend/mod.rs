@@ -7,19 +7,19 @@ use std::sync::Arc;
 use tokio::sync::broadcast::Receiver;
 use woodward_engine::Verb;
 use woodward_engine::forecast::Change;
+use woodward_host::os::Members;
+use woodward_host::os::cgroups::pressure;
+use woodward_host::record::Line;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::output::stores::Store;
+use woodward_host::record::state::ChildState;
+use woodward_model::plan::Plan;
+use woodward_runtime::faults::{Done, Fault, FaultError};
+use woodward_runtime::{Handle, Impact};
 
 #[cfg(feature = "full")]
 use super::api::ChildUsage;
 use super::api::Memory;
-use crate::os::Members;
-use crate::os::cgroups::pressure;
-use crate::plan::Plan;
-use crate::record::Line;
-use crate::record::events::fact::FactLine;
-use crate::record::output::stores::Store;
-use crate::record::state::ChildState;
-use crate::runtime::faults::{Done, Fault, FaultError};
-use crate::runtime::{Handle, Impact};
 
 /// A daemon with all of its operations.
 #[derive(Clone)]
@@ -161,7 +161,7 @@ impl Backend {
 
         let mut lines = self.lines(&path, usize::MAX);
         lines.retain(|line| line.generation == generation);
-        crate::record::masked_excerpt(&lines, count, self.plan_excerpt(&path[0]).as_deref())
+        woodward_host::record::masked_excerpt(&lines, count, self.plan_excerpt(&path[0]).as_deref())
     }
 
     /// Returns the first `count` lines that were printed at and below `path` since the wall clock
@@ -173,7 +173,7 @@ impl Backend {
         let mut lines = self.lines(&path, usize::MAX);
         lines.retain(|line| line.at >= since);
         lines.truncate(count);
-        crate::record::masked_excerpt(&lines, count, self.plan_of(&path[0]).as_deref())
+        woodward_host::record::masked_excerpt(&lines, count, self.plan_of(&path[0]).as_deref())
     }
 
     #[cfg(feature = "full")]

@@ -10,17 +10,17 @@ use std::sync::{Arc, Mutex};
 
 use http::Method;
 use serde::de::DeserializeOwned;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sync::Locked;
 
 use super::request::{
     RequestError, TIMEOUT, check_length, connect, parse, read_body, send_on, within,
 };
 use crate::control::transport::Connection;
-use crate::util::report::Failure;
-use crate::util::sync::Locked;
 
 /// The idle connections of a client, at most one for each socket. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Connections {
+pub struct Connections {
     idle: Arc<Mutex<BTreeMap<PathBuf, Idle>>>,
 }
 
@@ -33,7 +33,7 @@ struct Idle {
 impl Connections {
     /// Sends a query to the daemon at `socket` and parses the response.
     #[cfg(feature = "full")]
-    pub(crate) async fn call<T: DeserializeOwned>(
+    pub async fn call<T: DeserializeOwned>(
         &self,
         socket: &Path,
         query: impl super::IntoRoute<Output = T>,

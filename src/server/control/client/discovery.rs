@@ -10,13 +10,13 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::boxed;
 
 use super::request::{RequestError, get, parse, replaceable_daemon_pid};
 use super::{Connections, IntoRoute};
 use crate::control::api::{Daemon, Request, requests};
 use crate::control::places::Host;
-use crate::util::report::{Code, Failure};
-use crate::util::task::boxed;
 
 /// The shorter timeout that applies once another daemon has responded, so that its answer is not
 /// held back.
@@ -86,7 +86,7 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Failure>) {
 
 /// Sends the same GET request to all daemons at once, and returns the results in the same order.
 /// Once one daemon has responded, the others get a shorter timeout.
-pub(crate) async fn ask_all<T: DeserializeOwned + Send + 'static>(
+pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     endpoints: &[Endpoint],
     request: impl IntoRoute<Output = T>,
 ) -> Vec<Result<T, Failure>> {
@@ -157,7 +157,7 @@ pub(super) async fn discover_all(
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
     let error =
         format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
-    let mut hint = crate::os::pacemaker::hint_or(
+    let mut hint = woodward_host::os::pacemaker::hint_or(
         "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere",
     );
     if host.uid == 0

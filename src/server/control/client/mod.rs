@@ -22,27 +22,27 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use woodward_host::record::analysis::condition::{Condition, Report};
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::spawn;
 
 pub use super::api::encode;
 use super::api::{Lines, Shown, Step, requests};
 use super::places::Host;
 use super::resolve;
 use super::target::invalid_response;
-use crate::record::analysis::condition::{Condition, Report};
-use crate::record::analysis::problems::ProblemList;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::spawn;
-pub(crate) use connections::Connections;
-pub(crate) use discovery::ask_all;
+pub use connections::Connections;
+pub use discovery::ask_all;
 pub use discovery::{Answers, Endpoint, hear, look, together};
 use discovery::{discover_all, discover_one};
-pub(crate) use request::{REQUESTER_VARIABLE, with_requester};
+pub use request::REQUESTER_VARIABLE;
+pub(crate) use request::with_requester;
 #[cfg(feature = "full")]
-pub(crate) use request::{act_for, replaceable_daemon_pid};
+pub use request::{act_for, replaceable_daemon_pid};
 pub use request::{ask, lines, open, silent};
-pub(crate) use route::{
-    IntoRoute, Route, call, call_within, forward, if_supported, is_unsupported,
-};
+pub(crate) use route::Route;
+pub use route::{IntoRoute, call, call_within, forward, if_supported, is_unsupported};
 
 /// How long a response must pause before [`Client::follow_until_exit`] checks for the exit.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// Returns a client for the daemon at `socket`. Fails if it does not respond.
-    pub(crate) fn at(socket: &Path) -> Result<Client, Failure> {
+    pub fn at(socket: &Path) -> Result<Client, Failure> {
         Client::with(async |connections| discover_one(socket, connections).await)
     }
 
@@ -139,7 +139,7 @@ impl Client {
 
     /// Returns the path that `asked` stands for if it is written as systemd or supervisord would
     /// write it.
-    pub(crate) fn locate_foreign(&self, asked: &str) -> Option<String> {
+    pub fn locate_foreign(&self, asked: &str) -> Option<String> {
         self.locate(&resolve::from_foreign(asked)?).ok().map(|(_, path)| path)
     }
 
@@ -161,7 +161,7 @@ impl Client {
 
     /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that
     /// finished last, which `/v1/find` leaves out because no command can act on them.
-    pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Failure> {
+    pub fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Failure> {
         let problem = match self.locate(asked) {
             Err(problem) if problem.code == Code::Usage && problem.paths.is_empty() => problem,
             result => return result,
@@ -189,7 +189,7 @@ impl Client {
     }
 
     /// Sends a request to one daemon and parses the response.
-    pub(crate) fn call<T: DeserializeOwned>(
+    pub fn call<T: DeserializeOwned>(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = T>,
@@ -199,7 +199,7 @@ impl Client {
     }
 
     /// Like [`Client::call`], for a query that not every daemon supports.
-    pub(crate) fn call_if_supported<T: DeserializeOwned>(
+    pub fn call_if_supported<T: DeserializeOwned>(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = T>,
@@ -209,7 +209,7 @@ impl Client {
 
     /// Like [`Client::call_if_supported`], for an addition to a report that is of use without it. A
     /// failure is printed as a warning, which says that `what` is missing.
-    pub(crate) fn call_or_warn<T: DeserializeOwned>(
+    pub fn call_or_warn<T: DeserializeOwned>(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = T>,
@@ -233,29 +233,24 @@ impl Client {
 
     /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all
     /// trees.
-    pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Failure> {
+    pub fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Failure> {
         self.call(endpoint, requests::Status { compact: true, ..requests::Status::of(top) })
     }
 
     /// Returns the details of the child at the full path `path`. Its rows and siblings may be
     /// missing.
-    pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Failure> {
+    pub fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Failure> {
         self.call(endpoint, requests::Show { brief: true, ..requests::Show::of(path) })
     }
 
     /// Returns the open problems of a daemon. The small build and an embedded tree keep no list.
-    pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
+    pub fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
         self.call_or_warn(endpoint, requests::Problems, "the open problems")
     }
 
     /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not
     /// requested while all is well, because the daemon would survey all of its trees.
-    pub(crate) fn problems_beside(
-        &self,
-        endpoint: &Endpoint,
-        top: &str,
-        report: &Report,
-    ) -> ProblemList {
+    pub fn problems_beside(&self, endpoint: &Endpoint, top: &str, report: &Report) -> ProblemList {
         let is_well = report.roots().all(|root| root.verdict.condition == Condition::Healthy);
         let listed = match endpoint.daemon.has_problems {
             Some(false) | None if is_well => return ProblemList::default(),
@@ -263,8 +258,10 @@ impl Client {
             None => None,
         };
         // The root cause of a part of a tree may be outside of that part.
-        let derived =
-            || (!top.contains('/')).then(|| ProblemList::derive(report, crate::os::clock::wall()));
+        let derived = || {
+            (!top.contains('/'))
+                .then(|| ProblemList::derive(report, woodward_host::os::clock::wall()))
+        };
 
         listed.or_else(derived).unwrap_or_default().about(&[top.to_owned()])
     }
@@ -283,7 +280,7 @@ impl Client {
     }
 
     /// Sends all requests at once, and calls `line` for each line of their responses.
-    pub(crate) fn stream_all(
+    pub fn stream_all(
         &self,
         requests: Vec<(&Endpoint, Route<Lines>)>,
         mut line: impl FnMut(&str) -> Result<(), Failure>,
@@ -292,7 +289,7 @@ impl Client {
     }
 
     /// Sends a request to one daemon, and calls `line` for each line of the response.
-    pub(crate) fn follow(
+    pub fn follow(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = Lines>,
@@ -302,7 +299,7 @@ impl Client {
     }
 
     /// Returns all steps of the response to a command or a change.
-    pub(crate) fn steps(
+    pub fn steps(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = Lines>,
@@ -316,7 +313,7 @@ impl Client {
     }
 
     /// Like [`Client::stream_all`], but returns `None` once `time` has passed.
-    pub(crate) fn stream_for(
+    pub fn stream_for(
         &self,
         time: Duration,
         requests: Vec<(&Endpoint, Route<Lines>)>,
@@ -327,7 +324,7 @@ impl Client {
 
     /// Like [`Client::follow`], but also returns when the response pauses and `has_exited` is true.
     /// A daemon that has a thread stuck on a disk keeps its connections open after its exit.
-    pub(crate) fn follow_until_exit(
+    pub fn follow_until_exit(
         &self,
         endpoint: &Endpoint,
         request: impl IntoRoute<Output = Lines>,

@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use woodward_host::os::{self, procfs};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::durations;
 
 use crate::control::api::encode;
 use crate::control::places::check_listener;
 use crate::control::transport::{self, Connection, Incoming, TransportError};
-use crate::os::{self, procfs};
-use crate::util::report::{Code, Failure};
-use crate::util::values::durations;
 
 /// A daemon that does not respond within this time is considered hung.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,13 +28,13 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The variable in which the bridge names the operator on another host that a command runs for.
-pub(crate) const REQUESTER_VARIABLE: &str = "WOODWARD_REQUESTER";
+pub const REQUESTER_VARIABLE: &str = "WOODWARD_REQUESTER";
 
 static REQUESTER: OnceLock<Option<String>> = OnceLock::new();
 
 /// Names the operator in all later requests that change something.
 #[cfg(feature = "full")]
-pub(crate) fn act_for(operator: String) {
+pub fn act_for(operator: String) {
     let _ = REQUESTER.set(Some(operator));
 }
 
@@ -151,7 +151,7 @@ impl RequestError {
                     _ => error.to_string(),
                 };
                 Failure::new(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}"))
-                    .hint(crate::os::pacemaker::hint_or(
+                    .hint(woodward_host::os::pacemaker::hint_or(
                         "start one with woodward run FILE, or choose another --socket",
                     ))
             }
@@ -180,7 +180,7 @@ impl RequestError {
 
 /// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would
 /// replace. Returns `None` for a program that embeds woodward.
-pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
+pub async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     let pid = listener_pid(socket).await?;
     let arguments = procfs::of(pid).arguments();
     if arguments.get(1..3)? == ["daemon", "--socket"] { Some(pid) } else { None }
@@ -292,7 +292,7 @@ async fn send_as_is(
 
 /// Fails if a daemon would not accept a URI of this length.
 pub(super) fn check_length(uri: &str) -> Result<(), RequestError> {
-    crate::util::input::limits::REQUEST_URL.check(uri.len()).map_err(|exceeded| {
+    woodward_model::util::input::limits::REQUEST_URL.check(uri.len()).map_err(|exceeded| {
         let error = format!("cannot send the request: {exceeded}");
         RequestError::Refused(Failure::usage(error))
     })

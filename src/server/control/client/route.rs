@@ -7,22 +7,22 @@ use std::time::Duration;
 use http::Method;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
+use woodward_host::record::state::ChildState;
+use woodward_model::util::report::{Code, Failure};
 
 use super::request;
 use crate::control::api::requests::{self, Operation};
 use crate::control::api::{Lines, Request};
-use crate::record::state::ChildState;
-use crate::util::report::{Code, Failure};
 
 /// An encoded request whose response is read as a `T`.
-pub(crate) struct Route<T> {
+pub struct Route<T> {
     pub(super) method: Method,
     pub(super) uri: String,
     response: PhantomData<fn() -> T>,
 }
 
 /// What a client can send.
-pub(crate) trait IntoRoute: Sized {
+pub trait IntoRoute: Sized {
     type Output;
 
     fn into_route(self) -> Route<Self::Output>;
@@ -67,7 +67,7 @@ impl IntoRoute for Operation {
 
 impl requests::Status {
     /// Returns the request for the status without its conditions.
-    pub(crate) fn rows(top: &str) -> Route<Vec<ChildState>> {
+    pub fn rows(top: &str) -> Route<Vec<ChildState>> {
         requests::Status::of(top).read_as()
     }
 }
@@ -75,27 +75,27 @@ impl requests::Status {
 #[cfg(feature = "full")]
 impl requests::Cluster {
     /// Returns the request for the cluster status without its verdicts.
-    pub(crate) fn status() -> Route<crate::control::cluster::status::ClusterStatus> {
+    pub fn status() -> Route<crate::control::cluster::status::ClusterStatus> {
         requests::Cluster.read_as()
     }
 }
 
 impl requests::Events {
     /// Turns the query into a stream, which continues with the new events.
-    pub(crate) fn following(self) -> Route<Lines> {
+    pub fn following(self) -> Route<Lines> {
         requests::Events { follow: true, ..self }.read_as()
     }
 }
 
 impl requests::Logs {
     /// Turns the query into a stream, which continues with the new lines.
-    pub(crate) fn following(self) -> Route<Lines> {
+    pub fn following(self) -> Route<Lines> {
         requests::Logs { follow: true, ..self }.read_as()
     }
 }
 
 /// The async form of [`Client::call`](super::Client::call).
-pub(crate) async fn call<T: DeserializeOwned>(
+pub async fn call<T: DeserializeOwned>(
     socket: &Path,
     request: impl IntoRoute<Output = T>,
 ) -> Result<T, Failure> {
@@ -103,7 +103,7 @@ pub(crate) async fn call<T: DeserializeOwned>(
 }
 
 /// Like [`call`], with another timeout.
-pub(crate) async fn call_within<T: DeserializeOwned>(
+pub async fn call_within<T: DeserializeOwned>(
     time: Duration,
     socket: &Path,
     request: impl IntoRoute<Output = T>,
@@ -114,7 +114,7 @@ pub(crate) async fn call_within<T: DeserializeOwned>(
 }
 
 /// Forwards the lines of the response, until it ends or the receiver is dropped.
-pub(crate) async fn forward(
+pub async fn forward(
     socket: &Path,
     request: impl IntoRoute<Output = Lines>,
     lines: &mpsc::Sender<Result<String, Failure>>,
@@ -126,13 +126,13 @@ pub(crate) async fn forward(
 /// Returns whether a daemon has answered that it does not have what a query asks for. The small
 /// build and the server of native units lack routes, an embedded tree has no list of problems, and
 /// not every daemon is in a cluster.
-pub(crate) fn is_unsupported(problem: &Failure) -> bool {
+pub fn is_unsupported(problem: &Failure) -> bool {
     matches!(problem.code, Code::Usage | Code::Failed)
 }
 
 /// Turns the answer that a query [is not supported](is_unsupported) into `None`. Any other error,
 /// such as a lost connection, stays one.
-pub(crate) fn if_supported<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+pub fn if_supported<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match result {
         Err(problem) if is_unsupported(&problem) => Ok(None),
         result => result.map(Some),

@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Name, Register};
+use woodward_host::record::analysis::condition::Condition::{
+    Degraded, Failed, Healthy, Starting, Stopped, Unknown,
+};
+use woodward_host::record::analysis::condition::RowCondition;
 
 use super::status::{ClusterStatus, Part, Seen};
 use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
-use crate::record::analysis::condition::Condition::{
-    Degraded, Failed, Healthy, Starting, Stopped, Unknown,
-};
-use crate::record::analysis::condition::RowCondition;
 
 /// The response of `/v1/cluster`. It adds the verdicts to the [`ClusterStatus`], which Pacemaker
 /// can supply too.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
-pub(crate) struct ClusterReport {
+pub struct ClusterReport {
     pub status: ClusterStatus,
     verdicts: HashMap<String, RowCondition>,
     failsafe: HashMap<String, Failsafe>,
@@ -33,7 +33,7 @@ pub(crate) struct ClusterReport {
 /// The state of failsafe mode for one group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub(crate) enum Failsafe {
+pub enum Failsafe {
     Ready,
     Active,
     Unavailable { reason: String },
@@ -68,7 +68,7 @@ impl ClusterReport {
 
     /// Returns whether a group would survive the loss of its host, with that host. Only a node that
     /// has the tree of a running group knows that.
-    pub(crate) fn survival<'r>(&'r self, part: &'r Part) -> Option<(&'r Survival, &'r str)> {
+    pub fn survival<'r>(&'r self, part: &'r Part) -> Option<(&'r Survival, &'r str)> {
         self.survival.get(&part.group).zip(part.node.as_deref())
     }
 
@@ -87,12 +87,12 @@ impl ClusterReport {
         self
     }
 
-    pub(crate) fn start(&self, part: &Part) -> Option<&Start> {
+    pub fn start(&self, part: &Part) -> Option<&Start> {
         self.starts.get(&part.group)
     }
 
     /// Returns whether the reporting node has a lease that etcd is renewing.
-    pub(crate) fn has_etcd(&self) -> bool {
+    pub fn has_etcd(&self) -> bool {
         self.status.term.is_some() && !self.is_cut_off
     }
 
@@ -152,7 +152,7 @@ impl ClusterReport {
     }
 
     /// Returns the groups that run in failsafe mode, and stop if the reporting node does.
-    pub(crate) fn groups_at_risk(&self) -> impl Iterator<Item = &Part> {
+    pub fn groups_at_risk(&self) -> impl Iterator<Item = &Part> {
         self.status.groups.iter().filter(|part| {
             matches!(self.failsafe(part), Some(Failsafe::Active))
                 && part.node.is_some()
@@ -160,11 +160,11 @@ impl ClusterReport {
         })
     }
 
-    pub(crate) fn failsafe(&self, part: &Part) -> Option<&Failsafe> {
+    pub fn failsafe(&self, part: &Part) -> Option<&Failsafe> {
         self.failsafe.get(&part.group)
     }
 
-    pub(crate) fn verdict(&self, part: &Part) -> RowCondition {
+    pub fn verdict(&self, part: &Part) -> RowCondition {
         self.verdicts.get(&part.group).cloned().unwrap_or_else(RowCondition::unknown)
     }
 }
@@ -238,13 +238,13 @@ pub(super) fn in_failsafe_mode(node: &str) -> RowCondition {
 }
 
 /// Returns whether an operator has stopped a group, and its node keeps it until etcd responds.
-pub(crate) fn is_retained(part: &Part) -> bool {
+pub fn is_retained(part: &Part) -> bool {
     part.node.is_some() && part.phase.as_deref() == Some("stopped")
 }
 
 /// Returns whether the tree of a group was removed from all nodes, so that only the cluster state
 /// remembers it.
-pub(crate) fn is_retired(cluster_status: &ClusterStatus, part: &Part) -> bool {
+pub fn is_retired(cluster_status: &ClusterStatus, part: &Part) -> bool {
     cluster_status.engine.is_none()
         && part.node.is_none()
         && part.candidates.is_empty()
@@ -252,12 +252,12 @@ pub(crate) fn is_retired(cluster_status: &ClusterStatus, part: &Part) -> bool {
 }
 
 /// Returns whether a group is down and stays down until an operator starts it.
-pub(crate) fn is_stopped(part: &Part) -> bool {
+pub fn is_stopped(part: &Part) -> bool {
     part.node.is_none() && part.phase.as_deref() == Some("stopped")
 }
 
 /// Returns why no node other than its owner can run a group, or `None` if one can.
-pub(crate) fn why_nowhere_to_go(cluster_status: &ClusterStatus, part: &Part) -> Option<String> {
+pub fn why_nowhere_to_go(cluster_status: &ClusterStatus, part: &Part) -> Option<String> {
     let is_other = |node: &str| part.node.as_deref() != Some(node);
     // A node without the group's tree does not know its candidates, only which nodes have the tree.
     if part.candidates.is_empty() {

@@ -5,7 +5,7 @@
 //! The affected nodes act when their watches report it, and the result appears in later status
 //! responses.
 
-pub(crate) mod condition;
+pub mod condition;
 pub(super) mod outage;
 mod preview;
 pub mod status;
@@ -14,6 +14,12 @@ use std::time::Duration;
 
 use woodward_engine::cluster::register::Order;
 use woodward_engine::cluster::{Name, Request};
+use woodward_host::os::clock;
+use woodward_host::record::Who;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::steady::steady;
+use woodward_model::util::report::{Code, Failure};
 
 use super::api::requests;
 use super::api::requests::ClusterVerb;
@@ -21,12 +27,6 @@ use super::server::{Call, ServerState};
 use crate::cluster::Handle;
 use crate::cluster::fence_checks::FenceCheck;
 use crate::cluster::survival::Evidence;
-use crate::os::clock;
-use crate::record::Who;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::steady::steady;
-use crate::util::report::{Code, Failure};
 use condition::ClusterReport;
 use status::{ClusterStatus, Foretold};
 
@@ -177,7 +177,7 @@ fn cluster_handle(server: &ServerState) -> Result<Handle, Failure> {
         Failure::usage("cannot run cluster commands: this node is not part of a cluster").hint(
             format!(
                 "add a [failover] table to a tree and set `etcd` in {}",
-                crate::settings::file_to_edit()
+                woodward_host::settings::file_to_edit()
             ),
         )
     })

@@ -6,14 +6,14 @@ use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::{Name, Request, View};
+use woodward_host::record::analysis::condition::Report;
+use woodward_model::util::report::{Code, Failure};
 
 use super::TIMEOUT;
 use super::condition::in_failsafe_mode;
 use super::status::Foretold;
 use crate::cluster::Handle;
 use crate::cluster::lookup::{is_in_phase, node_of};
-use crate::record::analysis::condition::Report;
-use crate::util::report::{Code, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

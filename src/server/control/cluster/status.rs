@@ -11,13 +11,13 @@ use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{
     Absence, Fenced, Fencing, Foreseen, Group, HeartbeatStatus, Key, Name, Timing, View,
 };
+use woodward_model::util::sort::StableSort;
 
 use crate::cluster::fence_checks::FenceCheck;
 use crate::cluster::lookup::{heartbeat_status, node_of};
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
 use crate::cluster::store::codec;
-use crate::util::sort::StableSort;
 
 /// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -259,14 +259,14 @@ pub struct Foretold {
 
 impl MoveRequest {
     /// Returns whether this is a request to stop the group.
-    pub(crate) fn is_stop(&self) -> bool {
+    pub fn is_stop(&self) -> bool {
         codec::read_destination(self.to.as_deref()) == Destination::Nowhere
     }
 }
 
 impl Part {
     /// Returns the failure of the cleanup, if the group is stopped and its stop had one.
-    pub(crate) fn failed_cleanup(&self) -> Option<String> {
+    pub fn failed_cleanup(&self) -> Option<String> {
         codec::read_stop(&self.why).failed_cleanup
     }
 }
@@ -299,7 +299,13 @@ impl From<Seat> for Member {
 impl ClusterStatus {
     /// Builds the status from a view. `now` is on the clock that the view uses, and `wall` is in
     /// milliseconds since the Unix epoch.
-    pub fn of(view: &View, cluster: &str, store: Vec<Seat>, now: Time, wall: u64) -> ClusterStatus {
+    pub(crate) fn of(
+        view: &View,
+        cluster: &str,
+        store: Vec<Seat>,
+        now: Time,
+        wall: u64,
+    ) -> ClusterStatus {
         let left = |deadline: Time| ms(deadline.since(now));
         ClusterStatus {
             engine: None,
@@ -324,7 +330,7 @@ impl ClusterStatus {
 
     /// Returns whether the daemon has not heard from etcd since its start, and so does not know
     /// where the groups are.
-    pub(crate) fn is_unread(&self) -> bool {
+    pub fn is_unread(&self) -> bool {
         self.engine.is_none() && self.revision == 0
     }
 
@@ -351,7 +357,7 @@ impl ClusterStatus {
 
 impl Foretold {
     /// Converts the engine's prediction for one group.
-    pub fn of(view: &View, foreseen: &Foreseen) -> Foretold {
+    pub(crate) fn of(view: &View, foreseen: &Foreseen) -> Foretold {
         let state = view.register.state(&foreseen.group);
         let why = match &foreseen.to {
             Err(why) => Some(why.clone()),

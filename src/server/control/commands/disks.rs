@@ -4,13 +4,14 @@
 use std::collections::HashSet;
 use std::path::Path;
 
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::ChildState;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::Failure;
+use woodward_model::util::{fstab, mounts};
+
 use super::refusal::{cannot, is_running};
 use crate::control::api::Command;
-use crate::plan::Plan;
-use crate::record::format::is_within;
-use crate::record::state::ChildState;
-use crate::util::report::Failure;
-use crate::util::{fstab, mounts};
 
 /// Returns the mount points of the children at and below `path` that are in the mount table.
 fn mounted_within<'a>(plan: &'a Plan, path: &str) -> Vec<&'a Path> {

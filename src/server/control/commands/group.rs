@@ -6,6 +6,15 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::{Name, Request};
 use woodward_engine::{Reply, Verb};
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::Marks;
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Impact;
+use woodward_runtime::verdict::{Goal, Judge, Phase};
 
 use super::outcome::{Concern, Follower, SeenEvents};
 use super::{ChildCommand, CommandTask, refusal};
@@ -15,15 +24,6 @@ use crate::control::api::{Command, Step};
 use crate::control::cluster::condition::{is_retained, is_stopped, why_nowhere_to_go};
 use crate::control::cluster::status::{ClusterStatus, Seen};
 use crate::control::cluster::{TIMEOUT, outage};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::Marks;
-use crate::record::view::State;
-use crate::runtime::Impact;
-use crate::runtime::verdict::{Goal, Judge, Phase};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

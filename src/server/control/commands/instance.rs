@@ -1,13 +1,14 @@
 //! Starts an instance of a template, and judges it like any other start.
 
+use woodward_host::os::clock;
+use woodward_model::util::task::spawn;
+use woodward_runtime::embedding::dynamic::NewChild;
+use woodward_runtime::verdict::{Goal, Judge, Phase, Proof};
+use woodward_runtime::{Handle, Who};
+
 use super::outcome::{Concern, Follower, SeenEvents};
 use super::{CommandError, CommandTask};
 use crate::control::api::Command;
-use crate::os::clock;
-use crate::runtime::embedding::dynamic::NewChild;
-use crate::runtime::verdict::{Goal, Judge, Phase, Proof};
-use crate::runtime::{Handle, Who};
-use crate::util::task::spawn;
 
 impl CommandTask {
     pub(super) async fn start_instance(

@@ -15,6 +15,18 @@ mod reload;
 
 use tokio::sync::mpsc::{Receiver, channel};
 use woodward_engine::{Reply, Verb};
+use woodward_host::os::clock;
+use woodward_host::record::Line;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format::parent;
+use woodward_host::record::waits::{OpenWait, WaitKind};
+use woodward_host::record::work::CutWork;
+use woodward_model::plan::Plan;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
+use woodward_runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
+use woodward_runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
 
 use self::listener::Listener;
 use self::outcome::{Concern, Follower, SeenEvents};
@@ -22,18 +34,6 @@ use super::api::{Command, Step, requests};
 use super::backend::Backend;
 use super::follow;
 use super::server::{Call, Response, resolve_one};
-use crate::os::clock;
-use crate::plan::Plan;
-use crate::record::Line;
-use crate::record::events::kinds::EventKind;
-use crate::record::format::parent;
-use crate::record::waits::{OpenWait, WaitKind};
-use crate::record::work::CutWork;
-use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
-use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
-use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 
 /// A command that a client requests.
 #[derive(Debug)]
@@ -188,7 +188,7 @@ pub(super) async fn handle_command(
 /// Starts or stops the child at the full path `path`, and returns the steps that a client would
 /// get. The work continues if they are not read to the end.
 pub(super) fn start_or_stop(
-    daemon: crate::runtime::Handle,
+    daemon: woodward_runtime::Handle,
     starts: bool,
     path: String,
     who: Who,

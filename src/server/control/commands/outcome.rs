@@ -10,22 +10,22 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
+use woodward_host::os::clock;
+use woodward_host::os::process::started_containers::{StartedContainer, stop_hint};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{End, EventData, Marks};
+use woodward_host::record::failed_stops::FailedStops;
+use woodward_host::record::format::is_within;
+use woodward_host::record::work::is_about_cut_work;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::embedding::dynamic::AddedChild;
+use woodward_runtime::verdict::{
+    Announcer, EndedEarly, Judge, Phase, TakenPort, Target, Unmet, Verdict, is_below_any,
+};
 
 use super::{CommandError, CommandTask, disks, refusal};
 use crate::control::api::{Command, Step};
-use crate::os::clock;
-use crate::os::process::started_containers::{StartedContainer, stop_hint};
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{End, EventData, Marks};
-use crate::record::failed_stops::FailedStops;
-use crate::record::format::is_within;
-use crate::record::work::is_about_cut_work;
-use crate::runtime::embedding::dynamic::AddedChild;
-use crate::runtime::verdict::{
-    Announcer, EndedEarly, Judge, Phase, TakenPort, Target, Unmet, Verdict, is_below_any,
-};
-use crate::util::report::{Code, Failure};
 use woodward_engine::Exit;
 
 /// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time

@@ -2,13 +2,13 @@
 
 use http::StatusCode;
 use woodward_engine::Verb;
+use woodward_model::util::report::Failure;
+use woodward_runtime::Who;
 
 use super::{ChildCommand, refusal};
 use crate::control::api::{Command, Prediction, requests};
 use crate::control::backend::Backend;
 use crate::control::server::{Call, Response, json, resolve_one};
-use crate::runtime::Who;
-use crate::util::report::Failure;
 
 pub(in crate::control) async fn refusal(
     Call { server, peer, .. }: Call,

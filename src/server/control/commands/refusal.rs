@@ -1,15 +1,15 @@
 //! Explains why a command was refused or has failed, and which command helps.
 
 use woodward_engine::effect::ErrorKind;
+use woodward_host::record::analysis::condition::Roots;
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::State;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::verdict::waiting::describe;
 
 use crate::control::api::Command;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::Roots;
-use crate::record::format::{is_within, parent};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::State;
-use crate::runtime::verdict::waiting::describe;
-use crate::util::report::{Code, Failure};
 
 /// Returns the error of a command.
 pub(super) fn cannot(verb: Command, path: &str, why: &str) -> Failure {

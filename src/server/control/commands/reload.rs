@@ -1,9 +1,10 @@
 //! Reloads a service, or every running service below a supervisor.
 
+use woodward_host::record::format::is_within;
+use woodward_host::record::view::{Kind, State};
+use woodward_runtime::{CompactView, ServiceAction, ServiceActionError, Who};
+
 use super::super::backend::Backend;
-use crate::record::format::is_within;
-use crate::record::view::{Kind, State};
-use crate::runtime::{CompactView, ServiceAction, ServiceActionError, Who};
 
 /// Reloads the services at and below `path` in start order. It stops at the first failure, so that
 /// a broken configuration does not reach the remaining services.

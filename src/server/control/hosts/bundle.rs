@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex};
 
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
+use woodward_model::tree::named_files::{Digest, Hashing, LeftOut, Recorded};
+use woodward_model::tree::syntax::files::Overlay;
+use woodward_model::tree::{self, Files, Options, describe_io_error};
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::values::encoding::to_path;
 
 use super::copy::{Contents, Listing};
-use crate::tree::named_files::{Digest, Hashing, LeftOut, Recorded};
-use crate::tree::syntax::files::Overlay;
-use crate::tree::{self, Files, Options, describe_io_error};
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input;
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::values::encoding::to_path;
 
 /// The tree is read as if it were below this directory. A path outside it was therefore written as
 /// an absolute path, and names a file on the host.
@@ -26,7 +26,7 @@ const VIRTUAL_ROOT: &str = "/.woodward-copy";
 
 /// The files of one tree.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Bundle {
+pub struct Bundle {
     /// The name of the tree file.
     pub name: PathBuf,
     /// The tree's id, unless the file is too broken to have one.
@@ -43,20 +43,16 @@ pub(crate) struct Bundle {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct File {
+pub struct File {
     pub base64: String,
-    pub mode: u32,
+    pub(crate) mode: u32,
 }
 
 impl Bundle {
     /// Collects the files that `file` refers to on a host with the short name `host`. Errors in
     /// their contents are left for the host to find, because only it knows its variables and
     /// its environment.
-    pub(crate) fn collect(
-        file: &Path,
-        host: &str,
-        vars: &[(String, String)],
-    ) -> Result<Bundle, Failure> {
+    pub fn collect(file: &Path, host: &str, vars: &[(String, String)]) -> Result<Bundle, Failure> {
         let cannot = |file: &Path, why: String| {
             Failure::new(
                 Code::Config,
@@ -92,7 +88,7 @@ impl Bundle {
     }
 
     /// Returns a bundle that is enough for a check.
-    pub(crate) fn without_named_contents(&self) -> Bundle {
+    pub fn without_named_contents(&self) -> Bundle {
         let mut bundle = self.clone();
         for listing in bundle.named.values_mut() {
             listing.contents = Contents::default();

@@ -12,6 +12,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::clock;
+use woodward_model::util::atomic_file;
+use woodward_runtime::changes::store::last_rollback;
 
 use super::bundle::Bundle;
 use super::copy::Replacements;
@@ -19,12 +22,9 @@ use super::install::{Destination, FileSet, Installation, Stored, cannot_write};
 use super::protocol::Revert;
 use super::revert;
 use crate::control::api::ApiError;
-use crate::os::clock;
-use crate::runtime::changes::store::last_rollback;
-use crate::util::atomic_file;
 
 /// Files that are stored, and whose apply has no outcome yet.
-pub(crate) struct Deploy {
+pub struct Deploy {
     pub installation: Installation,
     stored: Option<Stored>,
     /// The tree's last rollback before this deploy.
@@ -33,7 +33,7 @@ pub(crate) struct Deploy {
 
 /// How the apply of a [`Deploy`] has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Live,
     /// The revision was refused, has failed or was superseded. Its files stay only if the daemon
     /// runs them.
@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
 
 /// What has become of the files of a [`Deploy`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Finished {
+pub enum Finished {
     Kept,
     /// The previous files are back.
     Restored,
@@ -66,14 +66,14 @@ struct Newest {
 
 impl Deploy {
     /// Checks and stores the files. Other deploys wait until the returned lock is dropped.
-    pub(crate) fn begin(bundle: &Bundle) -> Result<(Deploy, File), ApiError> {
+    pub fn begin(bundle: &Bundle) -> Result<(Deploy, File), ApiError> {
         let lock = lock(&Destination::find(bundle)?.run)?;
         Deploy::store(Installation::prepare(bundle)?, lock)
     }
 
     /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user
     /// cannot read them.
-    pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, ApiError> {
+    pub fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, ApiError> {
         let Some(destination) =
             Destination::of_running(revert.socket.clone())?.remove(&revert.tree)
         else {
@@ -106,7 +106,7 @@ impl Deploy {
     }
 
     /// Leaves the files that the next boot should start.
-    pub(crate) fn finish(mut self, outcome: Outcome) -> Result<Finished, ApiError> {
+    pub fn finish(mut self, outcome: Outcome) -> Result<Finished, ApiError> {
         let stored = self.stored.take();
         let Installation { run, file, staged, named, .. } = &self.installation;
         let _lock = lock(run)?;

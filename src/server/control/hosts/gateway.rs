@@ -19,6 +19,11 @@ use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+use woodward_host::net::client::DaemonConnection;
+use woodward_host::net::server::{Body, serve};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
 
 use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
@@ -26,11 +31,6 @@ use super::rename;
 use crate::control::api::{ApiError, KEEP_WAITING};
 use crate::control::places::Host;
 use crate::control::{json_lines_response, problem_response};
-use crate::net::client::DaemonConnection;
-use crate::net::server::{Body, serve};
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 const DIRECTORY_PREFIX: &str = "woodward-hosts-";
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
@@ -42,7 +42,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(2);
 
 /// How requests are passed on.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// Bytes are copied unchanged, which also carries HTTP upgrades.
     Raw,
     /// Paths are prefixed with `HOST:`.
@@ -50,12 +50,12 @@ pub(crate) enum Mode {
 }
 
 /// The directory of sockets. It is removed when this value is dropped.
-pub(crate) struct Gateway(PathBuf);
+pub struct Gateway(PathBuf);
 
 impl Gateway {
     /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon
     /// that answers.
-    pub(crate) fn open(
+    pub fn open(
         runtime: Runtime,
         transport: &Transport,
         hosts: &[(String, Option<Link>)],
@@ -110,7 +110,7 @@ impl Gateway {
     }
 
     /// Returns the directories in which a client finds exactly the forwarded daemons.
-    pub(crate) fn places(&self) -> Host {
+    pub fn places(&self) -> Host {
         Host {
             uid: geteuid().as_raw(),
             runtime: vec![self.0.clone()],
@@ -128,7 +128,7 @@ impl Drop for Gateway {
 }
 
 /// Creates a directory with mode 0700, and removes those of clients that were killed.
-pub(crate) fn create_directory() -> std::io::Result<PathBuf> {
+pub fn create_directory() -> std::io::Result<PathBuf> {
     let parent = std::env::temp_dir();
     for entry in fs::read_dir(&parent)?.flatten() {
         let name = entry.file_name();

@@ -13,6 +13,17 @@ use std::sync::Arc;
 use base64ct::{Base64, Encoding};
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
+use woodward_model::plan::{Plan, diff};
+use woodward_model::tree::named_files::{self, Hashing};
+use woodward_model::tree::syntax::files::list_of_copied_layers;
+use woodward_model::tree::{self, Options, describe_io_error};
+use woodward_model::util::atomic_file::{self, Access, Staged};
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::diagnostic::source::is_toml;
+use woodward_model::util::input;
+use woodward_model::util::report::Code;
+use woodward_model::util::sort::StableSort;
+use woodward_runtime::recovery::applied::Applied;
 
 use super::bundle::{Bundle, normalize};
 use super::copy::{Exchanged, Replacements};
@@ -20,17 +31,6 @@ use super::staged;
 use crate::control::api::{ApiError, requests};
 use crate::control::client::{Client, Endpoint};
 use crate::control::target;
-use crate::plan::{Plan, diff};
-use crate::runtime::recovery::applied::Applied;
-use crate::tree::named_files::{self, Hashing};
-use crate::tree::syntax::files::list_of_copied_layers;
-use crate::tree::{self, Options, describe_io_error};
-use crate::util::atomic_file::{self, Access, Staged};
-use crate::util::diagnostic::Severity;
-use crate::util::diagnostic::source::is_toml;
-use crate::util::input;
-use crate::util::report::Code;
-use crate::util::sort::StableSort;
 
 /// The contents and the permissions of files, by their real paths. `None` stands for a file that
 /// does not exist.
@@ -38,7 +38,7 @@ use crate::util::sort::StableSort;
 pub(super) struct FileSet(pub BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
 
 /// A bundle that has passed the check.
-pub(crate) struct Installation {
+pub struct Installation {
     /// The socket of the daemon that takes the tree.
     pub socket: PathBuf,
     /// Where the tree file is stored.
@@ -59,7 +59,7 @@ pub(crate) struct Installation {
 }
 
 /// The files that an installation has stored.
-pub(crate) struct Stored {
+pub struct Stored {
     old: FileSet,
     pub(super) named: Exchanged,
 }
@@ -67,7 +67,7 @@ pub(crate) struct Stored {
 impl Installation {
     /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and
     /// environment.
-    pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, ApiError> {
+    pub fn prepare(bundle: &Bundle) -> Result<Installation, ApiError> {
         Installation::with_plan(bundle).map(|(installation, _)| installation)
     }
 
@@ -77,7 +77,7 @@ impl Installation {
 
     /// Checks `bundle` as the first tree of a daemon that has yet to start from the directory
     /// `trees`.
-    pub(crate) fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), ApiError> {
+    pub fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), ApiError> {
         let destination = Destination {
             socket: PathBuf::new(),
             run: PathBuf::new(),
@@ -186,7 +186,7 @@ impl Installation {
 
     /// Stores the files. The tree file comes last, because it makes a reboot start the new release.
     /// After a failure, nothing has changed.
-    pub(crate) fn store(&self) -> Result<Stored, ApiError> {
+    pub fn store(&self) -> Result<Stored, ApiError> {
         let stored = Stored { named: self.named.carry_out()?, old: self.old.clone() };
         match self.new.write() {
             Ok(()) => Ok(stored),
@@ -209,7 +209,7 @@ impl Installation {
 
 impl Stored {
     /// Brings back the files from before the installation.
-    pub(crate) fn undo(self) -> Result<(), ApiError> {
+    pub fn undo(self) -> Result<(), ApiError> {
         self.old.write().and(self.named.undo())
     }
 }

@@ -18,17 +18,17 @@ use tokio::net::unix::{OwnedReadHalf, pipe};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use woodward_host::os::{clock, procfs};
+use woodward_host::record::format::{printable, span};
+use woodward_host::settings::Settings;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::Process;
 use super::mux::Mux;
 use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
 use crate::control::api::ApiError;
-use crate::os::{clock, procfs};
-use crate::record::format::{printable, span};
-use crate::settings::Settings;
-use crate::util::report::{Code, Failure};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// How much a login script may print before the greeting.
 const MAX_PREAMBLE: u64 = 1 << 20;
@@ -61,13 +61,13 @@ const CLOCK_TOLERANCE: u64 = 2000;
 
 /// Returns the time to wait after another failed connection. Many failed logins in a row would get
 /// the operator banned.
-pub(crate) fn longer_delay(delay: Duration) -> Duration {
+pub fn longer_delay(delay: Duration) -> Duration {
     (delay * 2).min(Duration::from_secs(30))
 }
 
 /// How hosts are reached.
 #[derive(Clone)]
-pub(crate) struct Transport {
+pub struct Transport {
     ssh: Vec<String>,
     program: Vec<String>,
     /// The time after which a silent host counts as unknown.
@@ -76,10 +76,7 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(
-        settings: &Settings,
-        timeout: Option<Duration>,
-    ) -> Result<Transport, Failure> {
+    pub fn new(settings: &Settings, timeout: Option<Duration>) -> Result<Transport, Failure> {
         let words = |key: &str, text: &str| {
             shlex::split(text).filter(|words| !words.is_empty()).ok_or_else(|| {
                 Failure::new(
@@ -98,7 +95,7 @@ impl Transport {
     }
 
     /// Connects to `host` unless there is a `link` already, and asks what runs there.
-    pub(crate) async fn survey(
+    pub async fn survey(
         &self,
         host: &str,
         link: Option<Link>,
@@ -340,7 +337,7 @@ fn kill_descendants(pid: u32) {
 
 /// A connection to a host. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Link {
+pub struct Link {
     host: Arc<str>,
     mux: Arc<Mux>,
     /// Why the connection was lost.
@@ -350,14 +347,14 @@ pub(crate) struct Link {
 impl Link {
     /// Opens a channel and sends its request. If the connection is lost, reading the response
     /// fails.
-    pub(crate) async fn request(&self, request: &Request) -> BufReader<DuplexStream> {
+    pub async fn request(&self, request: &Request) -> BufReader<DuplexStream> {
         let mut channel = self.mux.open();
         let _ = protocol::write(&mut channel, request).await;
         BufReader::new(channel)
     }
 
     /// Returns the problem to report when reading from a channel has failed.
-    pub(crate) fn problem(&self, error: &io::Error) -> ApiError {
+    pub fn problem(&self, error: &io::Error) -> ApiError {
         let host = &self.host;
         match self.lost.get() {
             Some(why) => ApiError::of_connection(

@@ -13,33 +13,33 @@
 //! For an apply, `copy` transfers the files that services name, and `deploy` decides which files
 //! stay on a host.
 
-pub(crate) mod bundle;
+pub mod bundle;
 pub(crate) mod copy;
-pub(crate) mod deploy;
-pub(crate) mod gateway;
-pub(crate) mod install;
-pub(crate) mod link;
-pub(crate) mod mux;
-pub(crate) mod names;
-pub(crate) mod order;
-pub(crate) mod preview;
-pub(crate) mod protocol;
+pub mod deploy;
+pub mod gateway;
+pub mod install;
+pub mod link;
+pub mod mux;
+pub mod names;
+pub mod order;
+pub mod preview;
+pub mod protocol;
 mod rename;
-pub(crate) mod revert;
+pub mod revert;
 mod staged;
 
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-use crate::util::report::{Code, Failure};
+use woodward_model::util::report::{Code, Failure};
 
 /// A child process that is killed when this value is dropped.
-pub(crate) struct Process(pub Option<Child>);
+pub struct Process(pub Option<Child>);
 
 impl Process {
     /// Waits for the exit of a process that has closed its output. Returns `None` if it is still
     /// running after `timeout`.
-    pub(crate) async fn exit_status(&mut self, timeout: Duration) -> Option<ExitStatus> {
+    pub async fn exit_status(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let child = self.0.as_mut()?;
         let exit = async {
             loop {
@@ -64,7 +64,7 @@ impl Drop for Process {
 }
 
 /// Returns the runtime that drives the connections.
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| {
         Failure::new(Code::Failed, format!("cannot connect to other hosts: {error}"))

@@ -12,9 +12,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
-
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 const OPEN: u8 = 1;
 const DATA: u8 = 2;
@@ -28,7 +27,7 @@ const MAX_FRAME: usize = 32 << 10;
 const WINDOW: usize = 32;
 
 /// One end of a connection.
-pub(crate) struct Mux {
+pub struct Mux {
     frames: mpsc::UnboundedSender<Vec<u8>>,
     channels: Mutex<HashMap<u32, Channel>>,
     next: AtomicU32,
@@ -43,7 +42,7 @@ struct Channel {
 
 impl Mux {
     /// Starts the task that writes frames. The caller must also run [`Mux::receive`].
-    pub(crate) fn new(mut writer: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Mux> {
+    pub fn new(mut writer: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Mux> {
         let (frames, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
         spawn(async move {
             while let Some(mut batch) = queue.recv().await {
@@ -76,13 +75,13 @@ impl Mux {
     }
 
     /// Shows the peer that this end is alive.
-    pub(crate) fn heartbeat(&self) {
+    pub fn heartbeat(&self) {
         self.send(HEARTBEAT, 0, &[]);
     }
 
     /// Reads frames until the connection fails or is silent for `silence`. `accept` gets the
     /// channels that the peer opens.
-    pub(crate) async fn receive(
+    pub async fn receive(
         self: &Arc<Mux>,
         mut reader: impl AsyncRead + Unpin,
         silence: Duration,
@@ -113,7 +112,7 @@ impl Mux {
     }
 
     /// Ends all channels.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for (_, channel) in self.channels.locked().drain() {
             channel.window.close();

@@ -2,14 +2,14 @@
 
 use std::collections::HashSet;
 
-use crate::settings::hosts::{ALL, Groups, check_host_name};
-use crate::util::report::Failure;
+use woodward_host::settings::hosts::{ALL, Groups, check_host_name};
+use woodward_model::util::report::Failure;
 
 /// Returns the hosts that `selectors` name, each once and in the order given.
 ///
 /// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!`
 /// in front, its hosts are left out.
-pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<String>, Failure> {
+pub fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<String>, Failure> {
     let mut hosts = Vec::new();
     let mut seen = HashSet::new();
     let mut excluded = Vec::new();
@@ -47,7 +47,7 @@ pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<Strin
 }
 
 /// Returns the hosts that the selectors with `!` leave out.
-pub(crate) fn excluded(selectors: &[String], groups: &Groups) -> Vec<String> {
+pub fn excluded(selectors: &[String], groups: &Groups) -> Vec<String> {
     let negated = selectors.iter().filter_map(|selector| selector.trim().strip_prefix('!'));
     negated.flat_map(|selector| expand(selector, groups).unwrap_or_default()).collect()
 }
@@ -79,7 +79,7 @@ fn without_user(host: &str) -> &str {
 }
 
 /// Returns whether `host`, which may have a user and a domain, is the cluster node `node`.
-pub(crate) fn is_node(host: &str, node: &str) -> bool {
+pub fn is_node(host: &str, node: &str) -> bool {
     without_user(host)
         .strip_prefix(node)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))

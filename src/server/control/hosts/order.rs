@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use woodward_model::util::sort::StableSort;
+
 use super::protocol::{Survey, tree_of};
-use crate::util::sort::StableSort;
 
 /// The level of each tree of each host. A tree's level is higher than those of the trees that it
 /// depends on. Trees that depend on each other have the same level.
 ///
 /// A probe does not specify which tree it waits for. So trees with probed external children, and
 /// the trees that depend on them, have higher levels than all others.
-pub(crate) struct Levels {
+pub struct Levels {
     levels: HashMap<Unit, usize>,
     /// The lowest level that a tree can have if it waits for a probe.
     pub first_probing: usize,
@@ -18,7 +19,7 @@ pub(crate) struct Levels {
 
 /// What is started or stopped as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Unit {
+pub enum Unit {
     /// A tree on the host with this index.
     Tree(usize, String),
     /// A failover group, by the names of its cluster and itself.
@@ -27,7 +28,7 @@ pub(crate) enum Unit {
 
 impl Unit {
     /// Returns the unit that contains `path` on a host.
-    pub(crate) fn of(host: usize, survey: &Survey, path: &str) -> Unit {
+    pub fn of(host: usize, survey: &Survey, path: &str) -> Unit {
         match survey.groups.iter().find(|group| group.name == tree_of(path)) {
             Some(group) => Unit::Group(group.cluster.clone(), group.name.clone()),
             None => Unit::Tree(host, tree_of(path).to_owned()),
@@ -38,7 +39,7 @@ impl Unit {
 impl Levels {
     /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their
     /// planned rows.
-    pub(crate) fn new(surveys: &[(usize, &Survey)]) -> Levels {
+    pub fn new(surveys: &[(usize, &Survey)]) -> Levels {
         let mut numbers: HashMap<Unit, usize> = HashMap::new();
         let mut number = |unit: Unit| {
             let next = numbers.len();
@@ -80,25 +81,21 @@ impl Levels {
         Levels { levels, first_probing: edges.len() }
     }
 
-    pub(crate) fn of(&self, unit: &Unit) -> usize {
+    pub fn of(&self, unit: &Unit) -> usize {
         self.levels.get(unit).copied().unwrap_or(0)
     }
 }
 
 /// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for
 /// all its trees.
-pub(crate) type Target<'a> = (usize, &'a Survey, Option<&'a str>);
+pub type Target<'a> = (usize, &'a Survey, Option<&'a str>);
 
 /// Returns the stage of each step of a rollout. Providers come before their dependents, or after
 /// them if `is_reversed`.
 ///
 /// A standby node cannot try a release, so it directly follows the node that runs its group. A
 /// failure elsewhere then cannot leave the two with different releases.
-pub(crate) fn rollout_stages(
-    levels: &Levels,
-    steps: &[Target<'_>],
-    is_reversed: bool,
-) -> Vec<usize> {
+pub fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed: bool) -> Vec<usize> {
     let level = |&(host, survey, tree): &Target<'_>| {
         let all = survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
         let of = |tree: &str| levels.of(&Unit::of(host, survey, tree));

@@ -4,18 +4,18 @@
 use std::path::Path;
 
 use serde_json::json;
+use woodward_model::plan::Plan;
+use woodward_model::tree::named_files::Hashing;
+use woodward_model::tree::{self, Options};
 
 use super::install::{Destination, Installation, running_plan};
 use super::protocol::{Preview, Query, Survey};
 use super::revert;
-use crate::plan::Plan;
-use crate::tree::named_files::Hashing;
-use crate::tree::{self, Options};
 
 /// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its
 /// check reports why. `first_trees` is the directory for the trees of a host that has no daemon
 /// yet.
-pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut Survey) {
+pub fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut Survey) {
     let mut all = Vec::new();
     for preview in &query.previews {
         all.extend(plans(preview, query, first_trees, &mut survey.restorable));

@@ -11,24 +11,24 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use woodward_host::record::analysis::condition::RowCondition;
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::input::limits::TOTAL_FILE_SIZE;
 
 use super::bundle::Bundle;
 use crate::control::api::ApiError;
-use crate::plan::ChildPath;
-use crate::record::analysis::condition::RowCondition;
-use crate::record::analysis::problems::ProblemList;
-use crate::record::waits::OpenWait;
-use crate::util::input::limits::TOTAL_FILE_SIZE;
 
 /// The line with which the bridge starts. Frames follow it.
-pub(crate) const GREETING: &str = "woodward bridge 1\n";
+pub const GREETING: &str = "woodward bridge 1\n";
 /// The time between two heartbeats of the bridge.
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The first line of a channel.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub enum Request {
     /// The response is a [`Survey`].
     Survey(Query),
     /// The rest of the channel is a connection to this daemon's socket.
@@ -48,7 +48,7 @@ pub(crate) enum Request {
 
 /// The state that a tree returns to.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Revert {
+pub struct Revert {
     pub tree: String,
     /// The number of a revision, or `None` if the tree is removed.
     pub to: Option<u64>,
@@ -63,7 +63,7 @@ pub(crate) struct Revert {
 }
 
 impl Revert {
-    pub(crate) fn new(tree: &str, to: Option<u64>, socket: Option<PathBuf>) -> Revert {
+    pub fn new(tree: &str, to: Option<u64>, socket: Option<PathBuf>) -> Revert {
         Revert { tree: tree.to_owned(), to, socket, is_exact: false, dry_run: None }
     }
 }
@@ -71,7 +71,7 @@ impl Revert {
 /// A configuration that a tree is about to get.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Preview {
+pub enum Preview {
     Files(Bundle),
     /// The files on the host's disk, for every tree, with these `--var` options.
     Reread(Vec<(String, String)>),
@@ -82,7 +82,7 @@ pub(crate) enum Preview {
 /// states and causes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Revision {
+pub struct Revision {
     pub tree: String,
     pub number: u64,
     pub digest: String,
@@ -98,18 +98,18 @@ pub(crate) struct Revision {
 }
 
 impl Revision {
-    pub(crate) fn took_effect(&self) -> bool {
+    pub fn took_effect(&self) -> bool {
         !matches!(self.state.as_str(), "refused" | "preparing")
     }
 
-    pub(crate) fn was_live(&self) -> bool {
+    pub fn was_live(&self) -> bool {
         matches!(self.state.as_str(), "live" | "replaced")
     }
 }
 
 /// A woodward command to run on the host. No shell sees its arguments.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Command {
+pub struct Command {
     pub args: Vec<String>,
     /// The operator, as `USER@HOST`.
     pub by: String,
@@ -120,7 +120,7 @@ pub(crate) struct Command {
 /// What a command has printed, or how it has exited.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Output {
+pub enum Output {
     Stdout(String),
     Stderr(String),
     Error(ApiError),
@@ -130,7 +130,7 @@ pub(crate) enum Output {
 /// What a [`Survey`] should cover.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Query {
+pub struct Query {
     /// The `--socket` option.
     pub socket: Option<PathBuf>,
     /// The PATH arguments. Without any, the survey covers the whole host.
@@ -148,7 +148,7 @@ pub(crate) struct Query {
 /// What runs on a host.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Survey {
+pub struct Survey {
     /// The host's own short name, which is the value of `${host}`.
     pub host: String,
     /// The sockets of the daemons that answer.
@@ -199,7 +199,7 @@ pub(crate) struct Survey {
 
 /// A failover group as one of its nodes sees it.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Group {
+pub struct Group {
     pub name: String,
     pub cluster: String,
     /// The node that runs it.
@@ -223,7 +223,7 @@ pub(crate) struct Group {
 /// What one PATH argument means on a host.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Match {
+pub struct Match {
     /// The full paths on this host.
     pub paths: Vec<String>,
     /// The failover groups that contain the path and do not run on this host.
@@ -239,24 +239,24 @@ pub(crate) struct Match {
 
 impl Survey {
     /// Returns whether this host runs the group.
-    pub(crate) fn owns(&self, group: &Group) -> bool {
+    pub fn owns(&self, group: &Group) -> bool {
         group.owner.is_some() && group.owner == self.node
     }
 
     /// Returns the revision in effect of each tree.
-    pub(crate) fn in_effect(&self) -> impl Iterator<Item = &Revision> {
+    pub fn in_effect(&self) -> impl Iterator<Item = &Revision> {
         self.revisions.iter().flatten().filter(|revision| revision.in_effect)
     }
 
     /// Returns the failover group of a match if no node runs that group.
-    pub(crate) fn stopped_group(&self, found: &Match) -> Option<&Group> {
+    pub fn stopped_group(&self, found: &Match) -> Option<&Group> {
         self.groups
             .iter()
             .find(|group| group.owner.is_none() && found.elsewhere.contains(&group.name))
     }
 
     /// Returns the full paths of all matches.
-    pub(crate) fn paths(&self) -> Vec<String> {
+    pub fn paths(&self) -> Vec<String> {
         let mut seen = std::collections::HashSet::new();
         self.matches
             .iter()
@@ -268,11 +268,11 @@ impl Survey {
 }
 
 /// Returns the name of the tree that contains `path`.
-pub(crate) fn tree_of(path: &str) -> &str {
+pub fn tree_of(path: &str) -> &str {
     ChildPath::new(path.trim_start_matches('/')).tree()
 }
 
-pub(crate) async fn write(
+pub async fn write(
     channel: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
 ) -> io::Result<()> {
@@ -281,9 +281,7 @@ pub(crate) async fn write(
     channel.write_all(&line).await
 }
 
-pub(crate) async fn read<T: DeserializeOwned>(
-    channel: &mut (impl AsyncBufRead + Unpin),
-) -> io::Result<T> {
+pub async fn read<T: DeserializeOwned>(channel: &mut (impl AsyncBufRead + Unpin)) -> io::Result<T> {
     let mut line = Vec::new();
     // The largest message is a tree with all its files in Base64.
     channel.take(2 * TOTAL_FILE_SIZE.max as u64).read_until(b'\n', &mut line).await?;

@@ -8,6 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use woodward_model::plan::Plan;
+use woodward_model::plan::files::has_db_name;
+use woodward_model::tree::named_files::{
+    ChangedPath, Hashing, LeftOut, Recorded, describe_refused_rollback,
+};
+use woodward_model::tree::{self, Options};
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::Code;
+use woodward_model::util::values::encoding::{from_path, to_path};
+use woodward_runtime::changes::store::stored_files;
+
 use super::copy::{Kept, Replacement, Replacements};
 use super::install::{
     Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists,
@@ -16,16 +27,6 @@ use super::install::{
 use super::protocol::Revert;
 use super::staged::Staged;
 use crate::control::api::ApiError;
-use crate::plan::Plan;
-use crate::plan::files::has_db_name;
-use crate::runtime::changes::store::stored_files;
-use crate::tree::named_files::{
-    ChangedPath, Hashing, LeftOut, Recorded, describe_refused_rollback,
-};
-use crate::tree::{self, Options};
-use crate::util::atomic_file;
-use crate::util::report::Code;
-use crate::util::values::encoding::{from_path, to_path};
 
 /// Returns the files of a revision as an installation, and their plan. Returns `None` if the
 /// revision cannot be read.
@@ -188,7 +189,7 @@ fn check_exact(
 }
 
 /// Returns what a rollback does to the files that the services name.
-pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
+pub fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiError> {
     let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
     let Some(destination) = destination else { return Ok(Vec::new()) };
     let (_, running) = destination.applied.named_files(&revert.tree).unwrap_or_default();
@@ -200,7 +201,7 @@ pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, ApiEr
 }
 
 /// The file of a tree that is about to be removed.
-pub(crate) struct Retiring {
+pub struct Retiring {
     file: PathBuf,
     /// Whether the next start reads the file because it is in the `trees` directory.
     is_in_directory: bool,
@@ -210,7 +211,7 @@ pub(crate) struct Retiring {
 
 impl Retiring {
     /// Returns `None` if the tree does not run, or if this user cannot find out where its file is.
-    pub(crate) fn find(revert: &Revert) -> Option<Retiring> {
+    pub fn find(revert: &Revert) -> Option<Retiring> {
         let Destination { applied, file, .. } =
             Destination::of_running(revert.socket.clone()).ok()?.remove(&revert.tree)?;
         let start = applied.start_command()?;
@@ -220,7 +221,7 @@ impl Retiring {
     }
 
     /// Keeps the next start from reading the file. Returns a message for the operator.
-    pub(crate) fn finish(&self) -> Result<Option<String>, ApiError> {
+    pub fn finish(&self) -> Result<Option<String>, ApiError> {
         let file = self.file.display();
         if !self.is_in_directory || !self.file.exists() {
             let warning = format!(

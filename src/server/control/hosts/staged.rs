@@ -5,15 +5,16 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use woodward_model::tree::Options;
+use woodward_model::tree::named_files::{Hashing, LeftOut};
+use woodward_model::tree::syntax::files::Overlay;
+use woodward_model::util::input;
+use woodward_model::util::sync::Locked;
+
 use super::bundle::normalize;
 use super::copy::{Listing, Replacement, Replacements};
 use super::install::{FileSet, real_path};
 use crate::control::api::ApiError;
-use crate::tree::Options;
-use crate::tree::named_files::{Hashing, LeftOut};
-use crate::tree::syntax::files::Overlay;
-use crate::util::input;
-use crate::util::sync::Locked;
 
 /// The files that a tree is about to get, in front of the disk.
 #[derive(Debug)]

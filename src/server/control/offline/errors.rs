@@ -2,19 +2,16 @@
 
 use std::path::Path;
 
+use woodward_host::os::pacemaker;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+
 use super::LastKnown;
 use crate::control::client::Client;
 use crate::control::resolve;
-use crate::os::pacemaker;
-use crate::plan::ChildPath;
-use crate::util::report::{Code, Failure};
 
 /// Explains how to reach the history, if none was looked for because a socket was given.
-pub(crate) fn with_history_hint(
-    failure: Failure,
-    state: Option<&Path>,
-    elsewhere: bool,
-) -> Failure {
+pub fn with_history_hint(failure: Failure, state: Option<&Path>, elsewhere: bool) -> Failure {
     if !elsewhere || state.is_some() || failure.code != Code::NoDaemon {
         return failure;
     }
@@ -26,7 +23,7 @@ pub(crate) fn with_history_hint(
 
 /// Adds to the hint of a missing daemon what to do about the processes that `known` trees have left
 /// running.
-pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Failure {
+pub fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Failure {
     let alive = known.iter().filter(|last| LastKnown::count_live_processes(&last.rows) > 0);
     let trees: Vec<&str> =
         alive.filter_map(|last| last.rows.first()).map(|root| &*root.path).collect();
@@ -60,7 +57,7 @@ pub fn path_not_running(client: &Client, path: &str) -> Failure {
 }
 
 /// Returns whether `path` is below the root of a tree that runs.
-pub(crate) fn is_in_running_tree(client: &Client, path: &str) -> bool {
+pub fn is_in_running_tree(client: &Client, path: &str) -> bool {
     let tree = ChildPath::new(path).tree();
     path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree)
 }

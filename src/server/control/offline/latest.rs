@@ -5,9 +5,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::record::analysis::escalation::LATEST_EVENTS;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
+use woodward_host::record::analysis::escalation::LATEST_EVENTS;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
 
 /// Fewer events than this are not worth reducing.
 const MIN_EVENTS: usize = 2000;

@@ -1,5 +1,9 @@
 //! Reconstructs the last known state of trees whose daemon is not running, by replaying their
 //! histories.
+//!
+//! Without a daemon, the last run is read once, and only the latest incidents of each child are
+//! kept (`server/control/offline/latest.rs`). Restarts are counted during the reading, because the
+//! kept events no longer add up to them.
 
 mod errors;
 mod latest;
@@ -12,24 +16,25 @@ mod trees;
 
 use std::path::PathBuf;
 
-use crate::os::{clock, pacemaker};
+use woodward_host::os::{clock, pacemaker};
 #[cfg(feature = "full")]
-use crate::record::analysis::availability::timeline::{self, Timelines};
-use crate::record::analysis::condition::{self, Condition, Report};
-use crate::record::analysis::escalation::LATEST_EVENTS;
-use crate::record::analysis::problems::ProblemList;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::record::state::{Cause, ChildState, Wanted};
-use crate::record::view::Kind;
+use woodward_host::record::analysis::availability::timeline::{self, Timelines};
+use woodward_host::record::analysis::condition::{self, Condition, Report};
+use woodward_host::record::analysis::escalation::LATEST_EVENTS;
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_host::record::state::{Cause, ChildState, Wanted};
+use woodward_host::record::view::Kind;
+use woodward_model::util::values::timestamps::Timestamp;
 #[cfg(feature = "full")]
-use crate::runtime::status::last_rows;
-use crate::util::values::timestamps::Timestamp;
-pub(crate) use errors::*;
-pub(crate) use reading::*;
+use woodward_runtime::status::last_rows;
+
+pub use errors::*;
+pub use reading::*;
 #[cfg(feature = "full")]
-pub(crate) use rows::RowBuilder;
+pub use rows::RowBuilder;
 
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing
 /// or failed.
@@ -52,7 +57,7 @@ pub struct LastKnown {
     has_keeper: bool,
     /// Whether its run state was found. Without that, its keeper may be alive in another runtime
     /// directory.
-    pub(crate) has_run_state: bool,
+    pub has_run_state: bool,
     /// The paths of the daemon's services whose Docker container is running on this host.
     running_containers: Vec<String>,
     /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on
@@ -75,7 +80,7 @@ pub fn failed<'a>(trees: impl IntoIterator<Item = &'a LastKnown>) -> Report {
 impl LastKnown {
     /// Returns the availability timelines of the tree up to `now`.
     #[cfg(feature = "full")]
-    pub(crate) fn timelines(&self, now: u64) -> Timelines {
+    pub fn timelines(&self, now: u64) -> Timelines {
         let root = self.rows.first().map_or("", |root| root.path.as_str());
         let mut stored = self.history.as_deref().and_then(last_rows::read);
         if let Some(stored) = &mut stored {
@@ -93,7 +98,7 @@ impl LastKnown {
     }
 
     /// Returns the last failure or exit of the service that made the tree give up.
-    pub(crate) fn culprit_event(&self) -> Option<&FactLine> {
+    pub fn culprit_event(&self) -> Option<&FactLine> {
         let recorded = self.end_event().and_then(FactLine::tree_failure);
         let is_culprit = |path: &str| match recorded.as_ref().and_then(Cause::culprit) {
             Some((culprit, _)) => path == culprit,
@@ -130,7 +135,7 @@ impl LastKnown {
     }
 
     /// Returns whether the tree should be running: it gave up, or its woodward has died.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub fn is_lost(&self) -> bool {
         match self.end_event() {
             Some(_) => self.report().condition() == Condition::Failed,
             None if self.is_placed_by_pacemaker => false,
@@ -161,7 +166,7 @@ impl LastKnown {
     }
 
     /// Returns the problem of a tree that gave up, or whose woodward has died.
-    pub(crate) fn problems(&self) -> ProblemList {
+    pub fn problems(&self) -> ProblemList {
         self.problems_in_boot(clock::boot().as_deref(), clock::boottime().0)
     }
 
@@ -211,7 +216,7 @@ impl LastKnown {
 
     /// Returns how many of `rows` have no process except for a Docker container that outlived its
     /// stop.
-    pub(crate) fn count_surviving_containers(&self, rows: &[ChildState]) -> usize {
+    pub fn count_surviving_containers(&self, rows: &[ChildState]) -> usize {
         rows.iter()
             .filter(|row| row.pid.is_none() && self.running_containers.contains(&row.path))
             .count()

@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::steady::steady;
+use woodward_host::record::events::{history, history_tail};
+use woodward_host::record::format;
+use woodward_host::record::view::Kind;
+use woodward_model::util::input::{self, hang};
+use woodward_model::util::sort::StableSort;
+
 use super::latest::LatestEvents;
 use super::restarts::Restarts;
 use super::{LastKnown, MAX_TREE_AGE};
 use crate::control::places::{Host, Kept};
 use crate::control::target;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::steady::steady;
-use crate::record::events::{history, history_tail};
-use crate::record::format;
-use crate::record::view::Kind;
-use crate::util::input::{self, hang};
-use crate::util::sort::StableSort;
 
 /// The events that were read from the history of a daemon, and the restarts that it records.
 pub(super) struct Reading {
@@ -38,12 +39,12 @@ pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
 }
 
 /// Like [`known_trees`], but with only the [latest events](super::latest) of each tree's last run.
-pub(crate) fn last_runs(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
+pub fn last_runs(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
     read_trees(state, elsewhere, &|kept| read_last_run(kept, 0))
 }
 
 /// Like [`known_trees`], with the events that `read` returns for each history.
-pub(crate) fn trees_with_events(
+pub fn trees_with_events(
     state: Option<&Path>,
     elsewhere: bool,
     read: &dyn Fn(&Kept) -> Option<Vec<FactLine>>,
@@ -68,7 +69,7 @@ fn read_trees(
 
 /// Returns the stored data of daemons and of programs that embed a tree, each with a name for
 /// messages. Such a program chooses its own directory, which may be `state` or be in it.
-pub(crate) fn histories(host: &Host, state: Option<&Path>) -> Vec<(String, Kept)> {
+pub fn histories(host: &Host, state: Option<&Path>) -> Vec<(String, Kept)> {
     let mut found = Vec::from_iter(host.kept(state));
     let Some(state) = state else { return found };
 
@@ -141,7 +142,7 @@ pub fn not_running(
 
 /// Like [`not_running`], with all recorded events of each tree.
 #[cfg(all(feature = "full", feature = "web"))]
-pub(crate) fn not_running_in_full(
+pub fn not_running_in_full(
     host: &Host,
     state: Option<&Path>,
     running: &[String],

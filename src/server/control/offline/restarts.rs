@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use crate::plan::ChildPath;
-use crate::record::analysis::tally::Tally;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
+use woodward_host::record::analysis::tally::Tally;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_model::plan::ChildPath;
 
 /// The restarts of all children. A child's count is reset at its first start after a start of
 /// the root. A child that the restart of the root has left alone keeps its count.

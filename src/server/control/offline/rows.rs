@@ -2,18 +2,18 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::typed::{CauseAndIntent, EventData};
-use crate::record::format;
-use crate::record::state::last_rows::{LastRow, LastRows};
-use crate::record::state::{Cause, ChildState, Hold, Wanted};
-use crate::record::view::{Kind, State};
-use crate::util::values::timestamps::Timestamp;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::typed::{CauseAndIntent, EventData};
+use woodward_host::record::format;
+use woodward_host::record::state::last_rows::{LastRow, LastRows};
+use woodward_host::record::state::{Cause, ChildState, Hold, Wanted};
+use woodward_host::record::view::{Kind, State};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::values::timestamps::Timestamp;
 
 /// Builds a status row by replaying events.
-pub(crate) struct RowBuilder {
+pub struct RowBuilder {
     /// The row after the events so far.
     pub row: ChildState,
     /// The incident that the row's cause comes from.

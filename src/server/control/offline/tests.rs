@@ -1,9 +1,10 @@
+use woodward_host::record::events::history;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::view::State;
+
 use super::trees::belongs_to_service;
 use super::*;
 use crate::control::places::Kept;
-use crate::record::events::history;
-use crate::record::events::typed::EventData;
-use crate::record::view::State;
 
 fn replay(facts: Vec<FactLine>) -> LastKnown {
     LastKnown::of(Reading::of(facts), &Kept { history: None, run: None }).remove(0)
@@ -11,7 +12,7 @@ fn replay(facts: Vec<FactLine>) -> LastKnown {
 
 #[test]
 fn the_latest_events_of_a_long_run_give_the_same_answers_as_all_of_them() {
-    use crate::record::analysis::why::{Known, explain};
+    use woodward_host::record::analysis::why::{Known, explain};
 
     let mut facts = Vec::new();
     let mut record = |incident: u64, path: &str, kinds: &[&str]| {

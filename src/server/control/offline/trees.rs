@@ -3,23 +3,23 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
+use woodward_host::os::process::started_containers::StartedContainers;
+use woodward_host::os::{clock, pacemaker};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::format;
+use woodward_host::record::state::Cause;
+use woodward_host::record::state::last_rows::{LastRow, LastRows};
+use woodward_host::record::view::{Kind, State};
 use woodward_keeper::Noted;
+use woodward_model::plan::ChildPath;
+use woodward_runtime::status::last_rows;
 
 use super::LastKnown;
 use super::reading::Reading;
 use super::rows::{replay_last_run, stored_rows};
 use crate::control::container;
 use crate::control::places::Kept;
-use crate::os::process::started_containers::StartedContainers;
-use crate::os::{clock, pacemaker};
-use crate::plan::ChildPath;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::format;
-use crate::record::state::Cause;
-use crate::record::state::last_rows::{LastRow, LastRows};
-use crate::record::view::{Kind, State};
-use crate::runtime::status::last_rows;
 
 impl LastKnown {
     /// Returns the trees of a daemon. If its events no longer reach back to the start of its run,
@@ -172,7 +172,7 @@ impl LastKnown {
 /// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its
 /// environment. A process that has overwritten its environment is not recognized.
 pub(super) fn belongs_to_service(pid: i32, path: &str) -> bool {
-    crate::os::environment_of(pid).get("WOODWARD_PATH").is_some_and(|own| own == path)
+    woodward_host::os::environment_of(pid).get("WOODWARD_PATH").is_some_and(|own| own == path)
 }
 
 /// Returns the IDs of the trees that the daemon was last running, in start order.

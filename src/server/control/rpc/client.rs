@@ -11,12 +11,12 @@ use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version, header};
 use serde_json::Value;
+use woodward_host::net::client::exchange;
+use woodward_model::import::supervisord::own::expand_home;
+use woodward_model::util::input::limits::RPC_RESPONSE;
+use woodward_model::util::report::{Code, Failure};
 
 use super::{RpcFault, WRONG_PASSWORD, xml};
-use crate::import::supervisord::own::expand_home;
-use crate::net::client::exchange;
-use crate::util::input::limits::RPC_RESPONSE;
-use crate::util::report::{Code, Failure};
 
 /// The time that a server has for accepting a connection, and for its response to a query.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 static AUTHORIZATION: OnceLock<String> = OnceLock::new();
 
 /// Makes this process send a password with each request to a daemon.
-pub(crate) fn log_in(username: &str, password: &str) {
+pub fn log_in(username: &str, password: &str) {
     let encoded = Base64::encode_string(format!("{username}:{password}").as_bytes());
     AUTHORIZATION.get_or_init(|| format!("Basic {encoded}"));
 }
@@ -36,13 +36,13 @@ pub(in crate::control) fn authorization() -> Option<&'static str> {
 
 /// The server that a `serverurl` names.
 #[derive(Clone, PartialEq)]
-pub(crate) enum Address {
+pub enum Address {
     Socket(PathBuf),
     Port(String, u16),
 }
 
 impl Address {
-    pub(crate) fn parse(url: &str) -> Result<Address, String> {
+    pub fn parse(url: &str) -> Result<Address, String> {
         if let Some(socket) = url.strip_prefix("unix://") {
             return Ok(Address::Socket(expand_home(socket)));
         }
@@ -104,7 +104,7 @@ impl std::fmt::Display for Address {
 }
 
 /// Calls a method. Only a query has a timeout, because programs may take long to start and to stop.
-pub(crate) fn call(
+pub fn call(
     address: &Address,
     method: &str,
     arguments: &[Value],

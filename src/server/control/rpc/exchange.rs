@@ -12,11 +12,10 @@ use tokio::io::{copy, duplex, join, sink, split};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-
-use crate::net::Stream;
-use crate::net::server::{Body, one_request, serve};
-use crate::util::input::limits::RPC_HEADERS;
-use crate::util::task::spawn;
+use woodward_host::net::Stream;
+use woodward_host::net::server::{Body, one_request, serve};
+use woodward_model::util::input::limits::RPC_HEADERS;
+use woodward_model::util::task::spawn;
 
 /// The time that a client has for receiving a response, or one chunk of it.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);

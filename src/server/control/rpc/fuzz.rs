@@ -1,10 +1,11 @@
 //! The properties that the fuzz target checks for the requests and responses of XML-RPC.
 
+use woodward_model::util::input::xml::check_size;
+
 use super::{credentials, peeked_authorization, xml};
-use crate::util::input::xml::check_size;
 
 /// Reads a call or a response, which the head of an HTTP request may precede.
-pub(crate) fn message(data: &[u8]) {
+pub fn message(data: &[u8]) {
     if let Some((username, _)) = peeked_authorization(data).and_then(credentials) {
         assert!(!username.contains(':'));
     }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use http::StatusCode;
 use serde_json::Value;
 use tokio::time::sleep;
+use woodward_model::safe_path::{self, Accept, Entry};
+use woodward_model::util::input::hang;
+use woodward_model::util::input::limits::RPC_RESPONSE;
 
 use super::RpcFault;
 use super::exchange::{Exchange, RESPONSE_TIMEOUT};
 use super::methods::{BAD_ARGUMENTS, FAILED, NO_FILE};
-use crate::safe_path::{self, Accept, Entry};
-use crate::util::input::hang;
-use crate::util::input::limits::RPC_RESPONSE;
 
 /// The time between two reads of a log that is followed.
 pub(in crate::control) const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -4,18 +4,18 @@
 use std::fmt::Display;
 
 use serde_json::Value;
+use woodward_host::record::view::State;
+use woodward_model::plan::supervisord::{Level, with_program_names};
+use woodward_model::util::input::limits::RPC_RESPONSE;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::spawn;
+use woodward_runtime::Who;
+use woodward_runtime::supervisord::programs::{GroupChange, Listing};
 
 use super::processes::{Action, Scope};
 use super::{RpcFault, Server, logs, xml};
 use crate::control::processes::{VERSION, differences, has};
 use crate::control::server::run_blocking;
-use crate::plan::supervisord::{Level, with_program_names};
-use crate::record::view::State;
-use crate::runtime::Who;
-use crate::runtime::supervisord::programs::{GroupChange, Listing};
-use crate::util::input::limits::RPC_RESPONSE;
-use crate::util::sort::StableSort;
-use crate::util::task::spawn;
 
 /// The number and the name of one of supervisord's faults.
 #[derive(Clone, Copy)]

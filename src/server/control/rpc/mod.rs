@@ -12,8 +12,8 @@
 
 mod client;
 mod exchange;
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(crate) mod fuzz;
+#[cfg(all(feature = "full", any(test, feature = "testing")))]
+pub mod fuzz;
 pub(super) mod logs;
 mod methods;
 mod processes;
@@ -34,17 +34,17 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout_at};
+use woodward_host::net::Stream;
+use woodward_model::import::Asked;
+use woodward_model::import::direct::asked_here;
+use woodward_model::plan::supervisord::{DropIn, Login, Port, Socket};
+use woodward_model::util::input::limits::RPC_REQUEST;
+use woodward_model::util::task::spawn;
+use woodward_runtime::{Handle, Who};
 
 use super::server::admission::{REQUEST_TIMEOUT, take_tickets};
-use crate::import::Asked;
-use crate::import::direct::asked_here;
-use crate::net::Stream;
-use crate::plan::supervisord::{DropIn, Login, Port, Socket};
-use crate::runtime::{Handle, Who};
-use crate::util::input::limits::RPC_REQUEST;
-use crate::util::task::spawn;
 pub(super) use client::authorization;
-pub(crate) use client::{Address, call, log_in};
+pub use client::{Address, call, log_in};
 use exchange::Exchange;
 use methods::Call;
 
@@ -61,7 +61,7 @@ const HOME_PAGE: &str = "This is woodward in place of supervisord. It serves sup
 
 /// The error of a method, with supervisord's code and text.
 #[derive(Debug)]
-pub(crate) struct RpcFault {
+pub struct RpcFault {
     pub code: i64,
     pub text: String,
 }
@@ -109,7 +109,7 @@ fn peeked_authorization(head: &[u8]) -> Option<&[u8]> {
 }
 
 /// Listens on the port of `[inet_http_server]`.
-pub(crate) fn bind(port: &Port) -> Result<std::net::TcpListener, String> {
+pub fn bind(port: &Port) -> Result<std::net::TcpListener, String> {
     let host = if port.host.is_empty() { "0.0.0.0" } else { port.host.trim_matches(['[', ']']) };
     let addresses = std::net::ToSocketAddrs::to_socket_addrs(&(host, port.number));
 

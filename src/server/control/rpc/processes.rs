@@ -4,6 +4,12 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 use tokio::sync::mpsc::Receiver;
+use woodward_host::os::clock;
+use woodward_host::record::events::typed::{EventData, ProgramError};
+use woodward_host::record::view::State;
+use woodward_model::util::sort::StableSort;
+use woodward_runtime::supervisord::programs::Listing;
+use woodward_runtime::{ServiceAction, ServiceActionError};
 
 use super::methods::{
     ALREADY_STARTED, BAD_NAME, BAD_SIGNAL, Call, FAILED, NO_FILE, NOT_EXECUTABLE, NOT_RUNNING,
@@ -13,12 +19,6 @@ use super::{RpcFault, logs};
 use crate::control::api::Step;
 use crate::control::commands::start_or_stop;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
-use crate::os::clock;
-use crate::record::events::typed::{EventData, ProgramError};
-use crate::record::view::State;
-use crate::runtime::supervisord::programs::Listing;
-use crate::runtime::{ServiceAction, ServiceActionError};
-use crate::util::sort::StableSort;
 
 /// The processes that a method is about.
 #[derive(Clone, Copy)]

@@ -3,9 +3,9 @@
 use base64ct::{Base64, Encoding};
 use roxmltree::{Document, Node};
 use serde_json::{Map, Value};
+use woodward_model::util::input::xml::check_size;
 
 use super::RpcFault;
-use crate::util::input::xml::check_size;
 
 /// Returns the method and the arguments of a request, or `None` if it is malformed or nested too
 /// deeply.

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use nix::unistd::{Gid, geteuid};
 use tokio::net::unix::UCred;
+use woodward_host::os::channels::peer_groups;
+use woodward_host::record::Who;
+use woodward_host::record::format::{is_within, printable};
+use woodward_model::plan::accounts;
+use woodward_model::plan::supervisord::Socket;
+use woodward_model::util::report::{Code, Failure};
 
 use super::{ServerConfig, run_blocking};
 use crate::control::api::Params;
 use crate::control::api::requests::Requester;
 use crate::control::rpc::WRONG_PASSWORD;
-use crate::os::channels::peer_groups;
-use crate::plan::accounts;
-use crate::plan::supervisord::Socket;
-use crate::record::Who;
-use crate::record::format::{is_within, printable};
-use crate::util::report::{Code, Failure};
 
 /// Which clients a server admits besides the daemon's user and root.
 #[derive(Clone)]

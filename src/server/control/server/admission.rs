@@ -18,16 +18,16 @@ use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use woodward_host::net::server::{one_request, serve};
+use woodward_model::util::input::limits::RPC_HEADERS;
+use woodward_model::util::quota::{Quota, Ticket, descriptor_limit};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::{boxed, spawn};
+use woodward_runtime::Handle;
 
 use super::{Access, Peer, ServerConfig, problem_response, run_blocking};
 use crate::control::bind::Listener;
 use crate::control::rpc;
-use crate::net::server::{one_request, serve};
-use crate::runtime::Handle;
-use crate::util::input::limits::RPC_HEADERS;
-use crate::util::quota::{Quota, Ticket, descriptor_limit};
-use crate::util::report::{Code, Failure};
-use crate::util::task::{boxed, spawn};
 
 /// The time that a client has for beginning its request.
 pub(in crate::control) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -227,6 +227,7 @@ fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
     if count.is_power_of_two() {
         let uid = client.map(|client| client.uid());
         tracing::warn!(
+            target: "woodward::control::server::admission",
             uid,
             count,
             "refused a client of the control socket: too many connections are open"

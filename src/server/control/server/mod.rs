@@ -19,6 +19,11 @@ use hyper::server::conn::http1::Builder;
 use nix::unistd::Gid;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
+use woodward_host::net::counted::Counted;
+use woodward_host::settings::Setting;
+use woodward_model::util::task::spawn;
+#[cfg(feature = "full")]
+use woodward_runtime::systemd::own_unit::OwnUnit;
 
 use super::api::KEEP_WAITING;
 use super::backend::Backend;
@@ -28,42 +33,37 @@ use super::upgrade::Upgrades;
 use crate::alert::Tester;
 #[cfg(feature = "full")]
 use crate::cluster;
-use crate::net::counted::Counted;
-#[cfg(feature = "full")]
-use crate::runtime::systemd::own_unit::OwnUnit;
-use crate::settings::Setting;
-use crate::util::task::spawn;
 use access::Access;
 pub(super) use access::Peer;
 use admission::{Connection, Connections};
 use half_close::{HalfClosable, Unanswered};
 pub(super) use queries::{resolve_one, resolve_one_or_all, resolve_recorded};
 pub(super) use response::{Response, internal_error, json, raw_json};
-pub(crate) use response::{json_lines_response, problem_response};
+pub use response::{json_lines_response, problem_response};
 
 /// The configuration of a daemon's control server.
 #[derive(Clone, Debug, Default)]
 pub struct ServerConfig {
     /// The group whose members have access, in addition to the daemon's user and root.
-    pub group: Option<Gid>,
+    pub(crate) group: Option<Gid>,
     /// The run state directory, in which the new place of a socket is noted if it has to move.
-    pub run: Option<std::path::PathBuf>,
+    pub(crate) run: Option<std::path::PathBuf>,
     /// The settings in effect, which `GET /v1/settings` returns.
-    pub settings: Vec<Setting>,
+    pub(crate) settings: Vec<Setting>,
     /// The channel for upgrade requests, or `None` if this program cannot be upgraded.
-    pub upgrades: Option<Upgrades>,
+    pub(crate) upgrades: Option<Upgrades>,
     /// The socket of a `supervisord.conf`, if this server listens on it.
-    pub supervisorctl: Option<crate::plan::supervisord::Socket>,
+    pub(crate) supervisorctl: Option<woodward_model::plan::supervisord::Socket>,
     /// The handle of this node's cluster task, if it is in a cluster.
     #[cfg(feature = "full")]
-    pub cluster: Option<cluster::Handle>,
+    pub(crate) cluster: Option<cluster::Handle>,
     /// The systemd unit that is stopped when woodward is shut down, or `None` if it cannot be shut
     /// down.
     #[cfg(feature = "full")]
-    pub own_unit: Option<OwnUnit>,
+    pub(crate) own_unit: Option<OwnUnit>,
     /// The sender of test alerts. The default has no channels.
     #[cfg(feature = "full")]
-    pub alert_tester: Tester,
+    pub(crate) alert_tester: Tester,
 }
 
 /// The state that all handlers share.
@@ -83,7 +83,7 @@ pub(super) struct ServerState {
 }
 
 impl ServerState {
-    pub(super) fn new(daemon: crate::runtime::Handle, config: ServerConfig) -> ServerState {
+    pub(super) fn new(daemon: woodward_runtime::Handle, config: ServerConfig) -> ServerState {
         ServerState {
             daemon: Backend::new(daemon),
             dropped: Arc::default(),
@@ -121,7 +121,7 @@ impl Call {
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(
-    daemon: crate::runtime::Handle,
+    daemon: woodward_runtime::Handle,
     listener: UnixListener,
     config: ServerConfig,
 ) -> std::io::Result<()> {
@@ -139,7 +139,7 @@ pub async fn serve(
             unanswered.set(request.body().is_end_stream());
             answer(server.clone(), peer.clone(), request)
         };
-        spawn(crate::net::server::serve(stream, &Builder::new(), answer));
+        spawn(woodward_host::net::server::serve(stream, &Builder::new(), answer));
     }
 }
 

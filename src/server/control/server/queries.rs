@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::StatusCode;
+use woodward_host::record::analysis::condition::Encoding;
+use woodward_host::record::analysis::why::Why;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::settings::Setting;
+use woodward_model::util::report::Failure;
 
 use super::response::raw_json;
 use super::{Call, Response};
 use crate::control::api::{Daemon, Found, requests};
 use crate::control::backend::Backend;
 use crate::control::resolve;
-use crate::record::analysis::condition::Encoding;
-use crate::record::analysis::why::Why;
-use crate::record::events::kinds::EventKind;
-use crate::settings::Setting;
-use crate::util::report::Failure;
 
 /// Returns all full paths that `asked` matches. This includes children that are planned but do not
 /// currently exist, such as a temporary child that has exited.
@@ -106,7 +106,7 @@ pub(in crate::control) async fn about(
 
     Ok(Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
-        commit: crate::util::version::commit().map(str::to_owned),
+        commit: woodward_model::util::version::commit().map(str::to_owned),
         pid: std::process::id(),
         host: short_host_name(),
         started: server.daemon.started().map(|at| at.to_string()).unwrap_or_default(),

@@ -5,11 +5,10 @@ use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
+use woodward_host::net::server::Body;
+use woodward_model::util::report::{Code, Failure};
 
-use crate::net::server::Body;
-use crate::util::report::{Code, Failure};
-
-pub(crate) type Response = http::Response<Body>;
+pub type Response = http::Response<Body>;
 
 /// The number of batches that a follower may fall behind before its task waits.
 const MAX_PENDING_BATCHES: usize = 4;
@@ -44,13 +43,13 @@ pub(in crate::control) fn raw_json(status: StatusCode, mut text: Vec<u8>) -> Res
 }
 
 /// Returns a streaming response of JSON lines, and the channel that feeds its body.
-pub(crate) fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
+pub fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
     let (sender, receiver) = mpsc::channel(MAX_PENDING_BATCHES);
     (sender, response(StatusCode::OK, "application/x-ndjson", Body::Stream(receiver)))
 }
 
 /// Returns the response for a request that has failed.
-pub(crate) fn problem_response(problem: &Failure) -> Response {
+pub fn problem_response(problem: &Failure) -> Response {
     let status = match problem.code {
         Code::Usage if problem.paths.is_empty() => StatusCode::BAD_REQUEST,
         Code::Usage => StatusCode::CONFLICT,
@@ -63,7 +62,7 @@ pub(crate) fn problem_response(problem: &Failure) -> Response {
 
 /// Logs that a handler has panicked, and returns the response for its request.
 pub(in crate::control) fn internal_error(error: &JoinError) -> Response {
-    tracing::error!(%error, "internal error while handling a request");
+    tracing::error!(target: "woodward::control::server::response", %error, "internal error while handling a request");
     let problem =
         Failure::new(Code::Failed, "cannot handle the request: internal error in woodward")
             .hint("please report this bug, with the daemon's standard error");

@@ -6,6 +6,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::{Boxed, boxed, spawn};
 
 use super::access::Rule::{self, Operators, Supervisorctl, SupervisorctlInOwnTree};
 use super::{Call, Peer, Response, ServerState, internal_error, json, problem_response, queries};
@@ -16,8 +18,6 @@ use crate::control::{
     uptime, usage,
 };
 use crate::control::{commands, follow, programs, revisions, show, stream, wait, waits};
-use crate::util::report::{Code, Failure};
-use crate::util::task::{Boxed, boxed, spawn};
 
 /// The first address that matches a request is chosen, whatever its method.
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {

@@ -8,19 +8,19 @@ use std::thread::JoinHandle;
 use nix::unistd::{User, geteuid};
 use serde_json::Value;
 use tokio::net::UnixListener;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::view::Row;
+use woodward_host::record::{Line, Record};
+use woodward_model::util::report::Code;
+use woodward_runtime::Handle;
+use woodward_runtime::testing::TestRuntime;
 
 use super::*;
 use crate::control::api::{Dropped, Step};
 use crate::control::bind::bind;
 use crate::control::client::Client;
 use crate::control::places::Host;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::view::Row;
-use crate::record::{Line, Record};
-use crate::runtime::Handle;
-use crate::runtime::testing::TestRuntime;
-use crate::util::report::Code;
 use crate::wait;
 
 const TREE: &str = r#"
@@ -69,7 +69,7 @@ impl TestServer {
                 let tree = TestRuntime::start(&tree).await;
                 tree.wait("the root", |handle| {
                     let view = handle.view();
-                    let up = crate::record::view::State::Up;
+                    let up = woodward_host::record::view::State::Up;
                     view.rows().next().is_some_and(|root| root.state == up)
                 })
                 .await;
@@ -339,7 +339,7 @@ fn the_path_selects_the_daemon() {
     let _one = TestServer::on(&dir.path().join("one.sock"), &tree_of("one", &["a", "x"]));
     let _two = TestServer::on(&dir.path().join("two.sock"), &tree_of("two", &["a"]));
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::testing::wait_for_pending_execs();
+    woodward_host::os::testing::wait_for_pending_execs();
     let client = Client::find(None, &host(&[dir.path()])).unwrap();
     assert_eq!(client.endpoints().len(), 2);
     let located = |asked: &str| {
@@ -374,7 +374,7 @@ fn the_same_tree_id_in_two_daemons_requires_a_socket() {
 fn without_a_daemon_the_error_lists_the_searched_directories() {
     let dir = tempfile::tempdir().unwrap();
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::testing::wait_for_pending_execs();
+    woodward_host::os::testing::wait_for_pending_execs();
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, Code::NoDaemon);
     assert!(problem.message.contains(dir.path().to_str().unwrap()), "{}", problem.message);

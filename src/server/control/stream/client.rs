@@ -15,6 +15,11 @@ use http::{Request, Response, StatusCode, header};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use woodward_engine::Time;
+use woodward_host::net::client::exchange;
+use woodward_host::os::channels::terminal::WindowSize;
+use woodward_host::os::clock;
+use woodward_model::util::report::{Code, Failure, print_stderr, print_stderr_unfiltered};
+use woodward_runtime::{AttachMode, ClientTerminal, ShownOutput};
 
 use super::frame::{self, Frame};
 use super::local_terminal::{RawMode, is_interactive};
@@ -23,11 +28,6 @@ use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
 use crate::control::api::{Request as _, requests};
 use crate::control::client::with_requester;
 use crate::control::places::check_listener;
-use crate::net::client::exchange;
-use crate::os::channels::terminal::WindowSize;
-use crate::os::clock;
-use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
-use crate::util::report::{Code, Failure, print_stderr, print_stderr_unfiltered};
 
 /// The key that detaches, which is Ctrl-].
 const DETACH: u8 = 0x1d;
@@ -50,7 +50,7 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE: usize = 1 << 20;
 
 /// The service that a command connects to.
-pub(crate) struct Service<'a> {
+pub struct Service<'a> {
     /// The socket of its daemon.
     pub socket: &'a Path,
     /// Its path, or a unique suffix of it.
@@ -58,7 +58,7 @@ pub(crate) struct Service<'a> {
 }
 
 /// The options of `woodward attach`.
-pub(crate) struct AttachOptions {
+pub struct AttachOptions {
     pub read_only: bool,
     pub control_keys: bool,
     /// A line to type instead of standard input.
@@ -67,14 +67,14 @@ pub(crate) struct AttachOptions {
 }
 
 /// The options of `woodward exec`.
-pub(crate) struct ExecOptions {
+pub struct ExecOptions {
     pub command: Vec<String>,
     pub no_tty: bool,
     pub timeout: Option<Duration>,
 }
 
 /// Runs `woodward attach`, and returns its exit code.
-pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8, Failure> {
+pub fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8, Failure> {
     let AttachOptions { read_only, control_keys, send, timeout } = options;
     let is_sending = send.is_some();
     let on_terminal = send.is_none() && is_interactive();
@@ -145,7 +145,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
 }
 
 /// Runs `woodward exec`, and returns the exit code of the command.
-pub(crate) fn exec(service: &Service<'_>, options: ExecOptions) -> Result<u8, Failure> {
+pub fn exec(service: &Service<'_>, options: ExecOptions) -> Result<u8, Failure> {
     let deadline = options.timeout.map(|time| clock::now() + time);
     let on_terminal = !options.no_tty && is_interactive();
     let terminal = on_terminal.then(|| ClientTerminal {
@@ -582,7 +582,7 @@ impl Client {
 
     /// Prints a message from woodward on a line of its own.
     fn notice(&mut self, text: &str) {
-        let text = crate::record::format::printable(text);
+        let text = woodward_host::record::format::printable(text);
         let text = if self.is_console { format!("[woodward: {text}]") } else { text.into_owned() };
         match self.raw_mode {
             _ if self.is_silent => {}

@@ -4,8 +4,7 @@ use std::io::{self, IsTerminal};
 
 use nix::sys::signal::Signal;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
-
-use crate::os::own_process::signal_pipe::SignalPipe;
+use woodward_host::os::own_process::signal_pipe::SignalPipe;
 
 /// The signals that the client handles itself, because it must restore the terminal before it
 /// exits.

@@ -4,16 +4,15 @@
 //! `Upgrade: woodward-stream`. After the response 101, both sides exchange [frames](frame). No
 //! descriptors are passed, so the stream works through anything that relays bytes.
 
-pub(crate) mod client;
+pub mod client;
 mod frame;
 mod local_terminal;
 pub(super) mod routes;
 mod server;
 
 use serde::{Deserialize, Serialize};
-
-use crate::os::channels::terminal::WindowSize;
-use crate::runtime::{AttachMode, ClientTerminal};
+use woodward_host::os::channels::terminal::WindowSize;
+use woodward_runtime::{AttachMode, ClientTerminal};
 
 /// The value of the `Upgrade` header.
 const PROTOCOL: &str = "woodward-stream";

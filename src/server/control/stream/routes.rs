@@ -1,13 +1,13 @@
 //! `POST /v1/attach` and `POST /v1/exec`, which switch a connection to the stream.
 
 use http::{HeaderValue, StatusCode, header};
+use woodward_model::util::report::Failure;
+use woodward_model::util::task::spawn;
 
 use super::PROTOCOL;
 use super::server::{Action, Session};
 use crate::control::api::requests::{Attach, Exec, Requester};
 use crate::control::server::{Call, Response, resolve_one};
-use crate::util::report::Failure;
-use crate::util::task::spawn;
 
 pub(in crate::control) async fn attach(call: Call, request: Attach) -> Result<Response, Failure> {
     upgrade(call, Action::Attach, &request.path, request.requester)

@@ -13,12 +13,12 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::{Mutex, mpsc};
+use woodward_host::os::channels::terminal::{Nonblocking, WindowSize};
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
 
 use super::frame::{self, Frame};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW};
-use crate::os::channels::terminal::{Nonblocking, WindowSize};
-use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
-use crate::util::report::{Code, Failure};
 
 /// How long a client has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

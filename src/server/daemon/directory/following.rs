@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
+use woodward_runtime::Handle;
+use woodward_runtime::hosts::directory::{Topic, Update};
 
 use super::{Directory, FIRST_RETRY_DELAY, MAX_REFUSED_DELAY, next_delay};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, StoredKey};
-use crate::plan::ChildPath;
-use crate::runtime::Handle;
-use crate::runtime::hosts::directory::{Topic, Update};
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
 
 /// How often an offer is checked until its host has shown that it is alive.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
@@ -243,7 +243,7 @@ mod tests {
         let watch = &watches(&paths)[1];
 
         for path in paths {
-            let key = crate::runtime::hosts::directory::offer_key(path, "gas01");
+            let key = woodward_runtime::hosts::directory::offer_key(path, "gas01");
             let found = watch.locate(key.strip_prefix(&watch.prefix).unwrap());
             assert_eq!(found, Some((&provider(path), "gas01".to_owned())));
         }

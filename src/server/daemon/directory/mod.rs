@@ -1,5 +1,5 @@
 //! Connects the dispatcher to the service directory in etcd. See
-//! [`crate::runtime::hosts::directory`].
+//! [`woodward_runtime::hosts::directory`].
 //!
 //! A task holds each watch open ([`following`]), and one task writes. While nothing changes, the
 //! only requests are the renewal of a provider's offers, and one every few minutes that keeps a
@@ -16,18 +16,18 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
 use woodward_engine::cluster::register::Why;
+use woodward_host::settings::Settings;
+use woodward_model::plan::{ChildPath, Plan, external};
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::task::spawn;
+use woodward_runtime::Handle;
+use woodward_runtime::hosts::directory::{Offer, Update, Wanted, claim_key, offer_key};
 
 use super::member;
 use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::keys::{Expiry, KeyWrite};
 use crate::cluster::{self, messages};
-use crate::plan::{ChildPath, Plan, external};
-use crate::runtime::Handle;
-use crate::runtime::hosts::directory::{Offer, Update, Wanted, claim_key, offer_key};
-use crate::settings::Settings;
-use crate::util::report::{Code, Failure};
-use crate::util::task::spawn;
 use following::{Watch, follow};
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.
@@ -72,11 +72,13 @@ impl Directory {
         }
         if is_affected {
             tracing::warn!(
+                target: "woodward::daemon::directory",
                 "dependencies between hosts do not work: the etcd user needs read and write access below {root}; \
                  nothing else is affected"
             );
         } else {
             tracing::info!(
+                target: "woodward::daemon::directory",
                 "the etcd user has no access below {root}, which only dependencies between hosts need"
             );
         }
@@ -101,7 +103,7 @@ pub(super) fn prepare(
     let opened = if settings.etcd.0.is_empty() {
         Err(Failure::new(Code::Config, "the `etcd` setting is empty").hint(format!(
             "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
-            crate::settings::file_to_edit()
+            woodward_host::settings::file_to_edit()
         )))
     } else {
         member::open_directory(settings, plans)

@@ -1,11 +1,12 @@
 //! The additional parts of a daemon that was started as `supervisord`.
 
-pub(crate) mod sections;
+pub mod sections;
 mod servers;
 
+use woodward_model::import::supervisord::direct::TREE_VARIABLE;
+use woodward_model::plan::supervisord::DropIn;
+
 use super::Args;
-use crate::import::supervisord::direct::TREE_VARIABLE;
-use crate::plan::supervisord::DropIn;
 pub(super) use servers::Listeners;
 
 /// Returns the options that the `supervisord` command has left for the daemon.
@@ -16,7 +17,7 @@ pub(super) fn options(args: &Args) -> Option<DropIn> {
 /// Makes this process read the same settings as the `supervisord` command that has started it.
 pub(super) fn choose_settings_files(args: &Args) {
     if tree_id(args).is_some() {
-        crate::settings::ignore_personal_file();
+        woodward_host::settings::ignore_personal_file();
     }
 }
 

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use woodward_host::os::{group_number, user_numbers};
+use woodward_model::import::supervisord::own::{OwnSettings, expand_home};
+use woodward_model::plan::supervisord::{Login, Port, Socket};
+
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, expand_home};
-use crate::os::{group_number, user_numbers};
-use crate::plan::supervisord::{Login, Port, Socket};
 
 const SOCKET: &str = "unix_http_server";
 const PORT: &str = "inet_http_server";
@@ -17,7 +18,7 @@ const START_KEYS: &str = "childlogdir directory identifier logfile logfile_backu
     nocleanup nodaemon pidfile silent umask user";
 
 /// The servers that a file asks for.
-pub(crate) struct Sections {
+pub struct Sections {
     pub socket: Option<Socket>,
     pub port: Option<Port>,
     /// The parts of the sections that have no effect.
@@ -27,7 +28,7 @@ pub(crate) struct Sections {
 impl Sections {
     /// Reads the sections. A relative path refers to `directory`. The daemon's `own_socket` keeps
     /// its rights even if the file names it.
-    pub(crate) fn read(
+    pub fn read(
         file: &OwnSettings,
         directory: &Path,
         own_socket: &Path,
@@ -45,7 +46,7 @@ impl Sections {
 }
 
 /// Returns the values of the keys that a reload does not apply.
-pub(crate) fn start_keys(file: &OwnSettings) -> BTreeMap<String, String> {
+pub fn start_keys(file: &OwnSettings) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for key in START_KEYS.split(' ') {
         values.insert(
@@ -66,13 +67,13 @@ fn login(file: &OwnSettings, section: &str) -> Result<Option<Login>, String> {
     }
 }
 
-pub(crate) fn port(file: &OwnSettings) -> Result<Option<Port>, String> {
+pub fn port(file: &OwnSettings) -> Result<Option<Port>, String> {
     let Some(text) = file.get(PORT, "port")? else { return Ok(None) };
     let port = Port::parse(&text).map_err(|why| format!("[{PORT}]: {why}"))?;
     Ok(Some(Port { login: login(file, PORT)?, ..port }))
 }
 
-pub(crate) fn socket(file: &OwnSettings, directory: &Path) -> Result<Option<Socket>, String> {
+pub fn socket(file: &OwnSettings, directory: &Path) -> Result<Option<Socket>, String> {
     let get = |key: &str| file.get(SOCKET, key);
     let Some(path) = get("file")? else { return Ok(None) };
     let login = login(file, SOCKET)?;

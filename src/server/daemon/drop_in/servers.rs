@@ -10,19 +10,19 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use woodward_model::import::direct::asked_here;
+use woodward_model::import::supervisord::own::OwnSettings;
+use woodward_model::plan::supervisord::{DropIn, Level, Port, Socket};
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::task::{spawn, spawn_blocking};
+use woodward_runtime::Handle;
+use woodward_runtime::supervisord::ServerReload;
 
 use super::sections::{Sections, start_keys};
 use super::{options, tree_id};
 use crate::control::bind::bind_for_supervisorctl;
 use crate::control::{ServerConfig, rpc, serve};
 use crate::daemon::Args;
-use crate::import::direct::asked_here;
-use crate::import::supervisord::own::OwnSettings;
-use crate::plan::supervisord::{DropIn, Level, Port, Socket};
-use crate::runtime::Handle;
-use crate::runtime::supervisord::ServerReload;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::task::{spawn, spawn_blocking};
 
 /// The time between two attempts to bind a port that is in use.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::format::about;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::quantities;
+use woodward_server::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
+use woodward_server::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
+use woodward_server::control::cluster::status::{ClusterStatus, Part};
+use woodward_server::control::target::Target;
 
 use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Connection, as_json};
-use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
-use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
-use crate::control::cluster::status::{ClusterStatus, Part};
-use crate::control::target::Target;
-use crate::os::clock;
-use crate::record::format::about;
-use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
-use crate::tools::pacemaker::status::{advice_on_lost_node, unfenced_node};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::quantities;
+use crate::operations::wait::{Timeout, WaitMonitor, attempts};
+use crate::pacemaker::status::{advice_on_lost_node, unfenced_node};
 
 /// The interval between two polls of the cluster status.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,7 +32,7 @@ pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
 /// The options of a command that can record a reason.
 #[derive(clap::Args)]
-pub struct RequestArgs {
+pub(crate) struct RequestArgs {
     /// Record a reason, which `cluster status` shows
     #[arg(short, long = "message", value_name = "TEXT")]
     pub message: Option<String>,
@@ -42,7 +42,7 @@ pub struct RequestArgs {
 
 /// The options that select the daemon and the output format.
 #[derive(clap::Args)]
-pub struct OutputArgs {
+pub(crate) struct OutputArgs {
     /// Print the resulting cluster status as JSON
     #[arg(long)]
     pub json: bool,
@@ -52,7 +52,7 @@ pub struct OutputArgs {
 
 /// The options that control how long a command waits.
 #[derive(clap::Args)]
-pub struct WaitArgs {
+pub(crate) struct WaitArgs {
     /// Return without waiting for the result
     #[arg(long)]
     pub(super) no_wait: bool,
@@ -78,7 +78,7 @@ impl WaitArgs {
 
 /// Move a group to another node
 #[derive(clap::Args)]
-pub struct MoveArgs {
+pub(crate) struct MoveArgs {
     /// The failover group
     group: String,
     /// The destination [default: the next preferred node]
@@ -94,7 +94,7 @@ pub struct MoveArgs {
 
 /// Move all groups off a node and keep them off until `undrain`
 #[derive(clap::Args)]
-pub struct DrainArgs {
+pub(crate) struct DrainArgs {
     /// The name of the node
     node: String,
     /// Do not wait for busy services
@@ -108,7 +108,7 @@ pub struct DrainArgs {
 
 /// Allow a drained node to run groups again
 #[derive(clap::Args)]
-pub struct UndrainArgs {
+pub(crate) struct UndrainArgs {
     /// The name of the node
     node: String,
     #[command(flatten)]
@@ -117,7 +117,7 @@ pub struct UndrainArgs {
 
 /// Suspend or resume automatic starts, moves and takeovers
 #[derive(clap::Args)]
-pub struct MaintenanceArgs {
+pub(crate) struct MaintenanceArgs {
     /// Turn maintenance mode on or off
     #[arg(value_parser = ["on", "off"])]
     on: String,
@@ -131,7 +131,7 @@ pub struct MaintenanceArgs {
 /// its hooks release. A disk that a live node reports as mounted still keeps the group from
 /// starting elsewhere.
 #[derive(clap::Args)]
-pub struct ForgiveArgs {
+pub(crate) struct ForgiveArgs {
     /// The failover group
     group: String,
     /// The node to retry [default: all nodes]
@@ -142,7 +142,7 @@ pub struct ForgiveArgs {
 
 /// Confirm that a dead node is off, or that etcd was restored
 #[derive(clap::Args)]
-pub struct ConfirmArgs {
+pub(crate) struct ConfirmArgs {
     /// The node that you have switched off or rebooted
     #[arg(required_unless_present = "etcd")]
     node: Option<String>,
@@ -154,7 +154,7 @@ pub struct ConfirmArgs {
 }
 
 /// Runs `cluster move`.
-pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
+pub(crate) fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let monitor = args.wait.start_wait(&format!("move {}", args.group));
     let mut connection = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
     refuse_while_unfenced(&connection.status, &format!("move {}", args.group))?;
@@ -288,7 +288,7 @@ fn follow_move(
 }
 
 /// Runs `cluster drain`.
-pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
+pub(crate) fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let monitor = args.wait.start_wait(&format!("drain {}", args.node));
     let mut connection = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
     refuse_while_unfenced(&connection.status, &format!("drain {}", args.node))?;
@@ -491,7 +491,7 @@ pub(super) fn refuse_while_unfenced(status: &ClusterStatus, action: &str) -> Res
 }
 
 /// Runs `cluster undrain`.
-pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
+pub(crate) fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let node = connection.resolve_node(&args.node)?;
     connection.submit(ClusterCommand::for_node(ClusterVerb::Undrain, &node))?;
@@ -499,7 +499,7 @@ pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
 }
 
 /// Runs `cluster maintenance`.
-pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
+pub(crate) fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.request.output.target)?;
     let on = args.on == "on";
 
@@ -517,7 +517,7 @@ pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
 }
 
 /// Runs `cluster forgive`.
-pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
+pub(crate) fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let group = connection.resolve_group(&args.group)?;
     let node = args.node.as_deref().map(|node| connection.resolve_node(node)).transpose()?;
@@ -533,7 +533,7 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
 }
 
 /// Runs `cluster confirm`.
-pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
+pub(crate) fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let Some(node) = &args.node else {
         connection.submit(ClusterCommand::new(ClusterVerb::Restored))?;
@@ -572,7 +572,7 @@ pub(super) fn is_settled(part: &Part) -> bool {
 }
 
 /// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.
-pub fn poll_until<T>(
+pub(crate) fn poll_until<T>(
     connection: &mut Connection,
     within: Duration,
     mut done: impl FnMut(&ClusterStatus) -> Option<T>,
@@ -592,7 +592,7 @@ pub(super) fn timed_out(what: &str, command: &str, within: Duration) -> Result<C
 }
 
 /// Prints the final message, or with `--json` the whole cluster status.
-pub fn print_result(
+pub(crate) fn print_result(
     connection: &mut Connection,
     output: &OutputArgs,
     text: &str,

@@ -2,24 +2,25 @@
 
 use std::time::Duration;
 
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::durations::compact;
+use woodward_model::util::values::quantities;
+use woodward_server::cluster::fence_checks::{FenceCheck, can_fence};
+use woodward_server::control::api::requests;
+use woodward_server::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
+use woodward_server::control::cluster::status::{ClusterStatus, Seen};
+use woodward_server::control::target::Target;
+
 use super::act::{OutputArgs, RequestArgs, poll_until, print_result};
 use super::{Connection, as_json};
-use crate::cluster::fence_checks::{FenceCheck, can_fence};
-use crate::control::api::requests;
-use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
-use crate::control::cluster::status::{ClusterStatus, Seen};
-use crate::control::target::Target;
 use crate::ui::style::{Style, indented};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::durations::compact;
-use crate::util::values::quantities;
 
 /// How long to wait for a change to reach every node.
 const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// Keep groups running without etcd, and suspend takeovers
 #[derive(clap::Args)]
-pub struct PauseArgs {
+pub(crate) struct PauseArgs {
     /// Begin the pause, or end it early
     #[arg(value_parser = ["on", "off"], default_value = "on")]
     on: String,
@@ -32,7 +33,7 @@ pub struct PauseArgs {
 
 /// Remove a retired node from the cluster state
 #[derive(clap::Args)]
-pub struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     /// The name of the node
     node: String,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub struct RemoveArgs {
 
 /// Test a node's fence agents without switching its power
 #[derive(clap::Args)]
-pub struct FenceArgs {
+pub(crate) struct FenceArgs {
     /// Only query the power status
     #[arg(long, required = true)]
     test: bool,
@@ -55,7 +56,7 @@ pub struct FenceArgs {
 }
 
 /// Runs `cluster pause`.
-pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
+pub(crate) fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.request.output.target)?;
     if args.on == "off" {
         connection.submit(ClusterCommand {
@@ -101,7 +102,7 @@ fn unpaused_nodes(cluster_status: &ClusterStatus, lasts: Duration) -> Vec<String
 }
 
 /// Runs `cluster remove`.
-pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
+pub(crate) fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     let mut connection = Connection::find(&args.output.target)?;
     let node = connection.resolve_node(&args.node)?;
     connection.submit(ClusterCommand::for_node(ClusterVerb::Remove, &node))?;
@@ -119,7 +120,7 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
 }
 
 /// Runs `cluster fence --test`.
-pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
+pub(crate) fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let connection = Connection::find(&args.target)?;
     let node = connection.resolve_node(&args.node)?;
     let Some(checks) = connection.get(requests::TestFenceAgents { node: node.clone() })? else {

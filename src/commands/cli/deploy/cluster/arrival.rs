@@ -2,18 +2,18 @@
 //! whichever node.
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Condition;
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::cluster::starts::VERDICT_DELAY;
+use woodward_server::control::api::requests;
+use woodward_server::control::cluster::condition::ClusterReport;
+use woodward_server::control::cluster::status::Part;
 
 use super::Connection;
 use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
-use crate::cluster::starts::VERDICT_DELAY;
-use crate::control::api::requests;
-use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::status::Part;
-use crate::os::clock;
-use crate::record::analysis::condition::Condition;
-use crate::tools::operations::wait::{WaitMonitor, attempts};
+use crate::operations::wait::{WaitMonitor, attempts};
 use crate::ui::page::clause;
-use crate::util::report::{Code, Failure};
 
 /// Waits until the services of each group have stayed up on the node that it has `arrived` at, or
 /// until `end`. `action` completes the words "cannot".

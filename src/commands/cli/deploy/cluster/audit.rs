@@ -4,20 +4,21 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::steady::steady;
+use woodward_host::record::format;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::{pluralize, quantities};
+use woodward_server::cluster::audit::{Audit, NodeLog, audit, nodes};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::Client;
+use woodward_server::control::offline;
+use woodward_server::control::target;
+
 use super::as_json;
-use crate::cluster::audit::{Audit, NodeLog, audit, nodes};
-use crate::control::api::requests;
-use crate::control::client::Client;
-use crate::control::offline;
-use crate::control::target;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::steady::steady;
-use crate::record::format;
 use crate::ui::story;
 use crate::ui::style::{Style, WIDTH, blanks, paragraph};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::{pluralize, quantities};
 
 /// The current file of a history directory.
 const HISTORY_FILE: &str = "history.jsonl";
@@ -29,7 +30,7 @@ const HISTORY_FILE: &str = "history.jsonl";
 /// By default, the logs of this host are read. The exit status is 0 if everything
 /// is proved, 1 if a group ran twice, and 2 if something is unproved.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// History directories, or files of events in JSON
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -48,7 +49,7 @@ pub struct Args {
 }
 
 /// Runs `cluster audit`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let records = load_logs(args)?;
     let nodes: Vec<&str> = records.iter().map(|record| record.node.as_str()).collect();
     let error = u64::try_from(args.clock_error.as_millis()).unwrap_or(u64::MAX);
@@ -112,10 +113,11 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
 
     let cannot =
         |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
-    let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
-        _ => cannot(error.to_string()),
-    })?;
+    let text =
+        woodward_model::util::input::read_recording(file).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
+            _ => cannot(error.to_string()),
+        })?;
     if let Ok(facts) = serde_json::from_str::<Vec<FactLine>>(&text) {
         return Ok(facts);
     }

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::format::printable;
+use woodward_host::record::waits::{OpenWait, WaitKind, WaitReason};
+use woodward_model::util::report::{Failure, print_stderr};
+use woodward_server::control::api::requests;
+use woodward_server::control::cluster::status::{ClusterStatus, MoveRequest};
+
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
-use crate::control::api::requests;
-use crate::control::cluster::status::{ClusterStatus, MoveRequest};
-use crate::os::clock;
-use crate::record::format::printable;
-use crate::record::waits::{OpenWait, WaitKind, WaitReason};
-use crate::tools::operations::own_wait::{self, Cancellable};
-use crate::tools::operations::wait::attempts;
+use crate::operations::own_wait::{self, Cancellable};
+use crate::operations::wait::attempts;
 use crate::ui::waits;
-use crate::util::report::{Failure, print_stderr};
 
 /// How long the command waits for the next daemon. The request is in etcd, so that daemon continues
 /// it.

@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::cluster::condition::ClusterReport;
+
 use super::act::POLL_INTERVAL;
 use super::standby::cluster_report;
 use super::survival::warn_if_worse;
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::cluster::condition::ClusterReport;
-use crate::tools::operations::wait::attempts;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::operations::wait::attempts;
 
 /// How long a node that had no etcd before is given to find it.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 /// A node's place in its cluster before an upgrade.
-pub struct Membership(ClusterReport);
+pub(crate) struct Membership(ClusterReport);
 
 impl Membership {
     /// Returns `None` if the daemon is not in a cluster.

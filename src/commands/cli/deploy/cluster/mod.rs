@@ -24,26 +24,26 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint, IntoRoute};
+use woodward_server::control::cluster::condition::ClusterReport;
+use woodward_server::control::cluster::status::ClusterStatus;
+use woodward_server::control::target::Target;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint, IntoRoute};
-use crate::control::cluster::condition::ClusterReport;
-use crate::control::cluster::status::ClusterStatus;
-use crate::control::target::Target;
-use crate::tools::pacemaker;
-use crate::util::report::{self, Code, Failure};
+use crate::pacemaker;
 pub(in crate::cli) use arrival::judge_start;
-pub use heartbeat::Membership;
-pub use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
+pub(crate) use heartbeat::Membership;
+pub(crate) use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
 pub(in crate::cli) use standby::is_in_failover_group;
-pub use standby::{
+pub(crate) use standby::{
     explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
 };
 pub(in crate::cli) use start_stop::start_unplaced_group;
 
 /// Inspect and control a failover cluster
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: ClusterCommand,
 }
@@ -68,7 +68,7 @@ enum ClusterCommand {
 }
 
 /// Runs the `woodward cluster` subcommand.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(match args.command {
         ClusterCommand::Status(args) => status::run(&args),
         ClusterCommand::Why(args) => why::run(&args),
@@ -197,7 +197,7 @@ impl Connection {
     }
 
     /// Makes `wait` name the busy services of this node that delay an operation.
-    fn report_busy_services(&self, wait: &crate::tools::operations::wait::WaitMonitor) {
+    fn report_busy_services(&self, wait: &crate::operations::wait::WaitMonitor) {
         if let Backend::Woodward { endpoint, .. } = &self.backend {
             wait.look_for_busy_services(&endpoint.socket, "");
         }
@@ -221,7 +221,7 @@ impl Connection {
         }
         let failure =
             Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
-        Err(match crate::util::values::nearest(asked, names.iter().copied()) {
+        Err(match woodward_model::util::values::nearest(asked, names.iter().copied()) {
             Some(near) => failure.hint(format!("did you mean {near}?")),
             None => failure.hint(match names {
                 [] => format!("there is no {what} in the cluster {}", self.status.cluster),
@@ -234,5 +234,6 @@ impl Connection {
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    text.map(|text| text + "\n").map_err(|error| crate::control::target::invalid_response(&error))
+    text.map(|text| text + "\n")
+        .map_err(|error| woodward_server::control::target::invalid_response(&error))
 }

@@ -3,15 +3,20 @@
 use std::io::{IsTerminal, stdin, stdout};
 use std::time::Duration;
 
+use woodward_host::record::format::about;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::cluster::condition::{Failsafe, is_stopped};
+
 use super::standby::cluster_report;
-use crate::control::client::{Client, Endpoint};
-use crate::control::cluster::condition::{Failsafe, is_stopped};
-use crate::record::format::about;
-use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone
 /// without etcd.
-pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
+pub(crate) fn check_group_stop(
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<(), Failure> {
     let is_whole_tree = !path.contains('/');
     if !is_whole_tree {
         return Ok(());
@@ -47,7 +52,7 @@ pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Res
 
 /// Warns about the groups that a shutdown stops instead of handing them over. Returns whether there
 /// are any.
-pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
+pub(crate) fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
     let Some(report) = cluster_report(client, endpoint) else { return false };
     let me = &report.status.node;
 
@@ -84,7 +89,7 @@ pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
 }
 
 /// Asks an operator at a terminal whether to shut down despite a warning.
-pub fn confirm_shutdown() -> Result<(), Failure> {
+pub(crate) fn confirm_shutdown() -> Result<(), Failure> {
     if !stdin().is_terminal() || !stdout().is_terminal() {
         return Ok(());
     }

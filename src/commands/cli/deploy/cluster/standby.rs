@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
-use crate::control::cluster::status::{Away, ClusterStatus, Part};
-use crate::plan::ChildPath;
-use crate::util::report::{Code, Failure};
-use crate::util::values::durations::compact;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::values::durations::compact;
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::cluster::condition::{ClusterReport, is_retained, is_retired};
+use woodward_server::control::cluster::status::{Away, ClusterStatus, Part};
 
 /// The options that select a daemon, which the command for another node must not repeat.
 const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
@@ -48,7 +48,7 @@ fn remote_group_of<'s>(status: &'s ClusterStatus, path: &str) -> Option<&'s Part
 
 /// Returns a status line for each group that this node stands by for, and one line for all other
 /// groups.
-pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
+pub(crate) fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     let Some(report) = cluster_report(client, endpoint) else { return Vec::new() };
     let mut lines = summarize(&report.status);
     let own =
@@ -84,20 +84,24 @@ fn summarize(status: &ClusterStatus) -> Vec<String> {
 
 /// Returns the name and status line of the group that contains `path`, if that group runs on
 /// another node or on none.
-pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
+pub(crate) fn locate_remote(
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Option<(String, String)> {
     let status = cluster_status(client, endpoint)?;
     remote_group_of(&status, path).map(|part| (part.group.clone(), describe(&status, part)))
 }
 
 /// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of
 /// them runs.
-pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, String)> {
+pub(crate) fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, String)> {
     client.endpoints().iter().find_map(|endpoint| locate_remote(client, endpoint, path))
 }
 
 /// Converts a "not found" problem into a failure that says where the path's group runs, if it runs
 /// elsewhere.
-pub fn explain_not_found(client: &Client, asked: &str, failure: Failure) -> Failure {
+pub(crate) fn explain_not_found(client: &Client, asked: &str, failure: Failure) -> Failure {
     match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
         Ok(()) => failure,
         Err(unknown) if unknown.code == Code::TryAgain => unknown,
@@ -107,7 +111,7 @@ pub fn explain_not_found(client: &Client, asked: &str, failure: Failure) -> Fail
 
 /// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of
 /// the message.
-pub fn refuse_on_standby(
+pub(crate) fn refuse_on_standby(
     client: &Client,
     paths: &[&str],
     lead: impl Fn(&str) -> String,

@@ -4,6 +4,15 @@
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::verdict::Proof;
+use woodward_server::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
+use woodward_server::control::api::{Command, requests};
+use woodward_server::control::cluster::condition::{
+    ClusterReport, is_retained, is_stopped, why_nowhere_to_go,
+};
+use woodward_server::control::cluster::status::{MoveRequest, Part};
 
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
@@ -14,21 +23,12 @@ use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
-use crate::control::api::requests::{ClusterCommand, ClusterVerb, Requester};
-use crate::control::api::{Command, requests};
-use crate::control::cluster::condition::{
-    ClusterReport, is_retained, is_stopped, why_nowhere_to_go,
-};
-use crate::control::cluster::status::{MoveRequest, Part};
-use crate::os::clock;
-use crate::runtime::verdict::Proof;
-use crate::tools::operations::verdicts::{self, Terms, Waited};
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::util::report::{Code, Failure};
+use crate::operations::verdicts::{self, Terms, Waited};
+use crate::operations::wait::{Timeout, WaitMonitor};
 
 /// Stop a group and keep it stopped on every node until `start`
 #[derive(clap::Args)]
-pub struct StopArgs {
+pub(crate) struct StopArgs {
     /// The failover group
     group: String,
     /// Do not wait for busy services
@@ -42,7 +42,7 @@ pub struct StopArgs {
 
 /// Start a group that was stopped or gave up on every node
 #[derive(clap::Args)]
-pub struct StartArgs {
+pub(crate) struct StartArgs {
     /// The failover group
     group: String,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub struct StartArgs {
 }
 
 /// Runs `cluster stop`.
-pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
+pub(crate) fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let output = &args.request.output;
     let monitor = args.wait.start_wait(&format!("stop {}", args.group));
     let mut connection = Connection::find_for_waiting(&output.target, &args.wait)?;
@@ -217,7 +217,7 @@ fn check_services(
 }
 
 /// Runs `cluster start`.
-pub fn start(args: &StartArgs) -> Result<Code, Failure> {
+pub(crate) fn start(args: &StartArgs) -> Result<Code, Failure> {
     let monitor = args.wait.start_wait(&format!("start {}", args.group));
     let mut connection = Connection::find_for_waiting(&args.output.target, &args.wait)?;
     let group = connection.resolve_group(&args.group)?;

@@ -1,17 +1,18 @@
 //! `woodward cluster status`.
 
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::cluster::condition::ClusterReport;
+use woodward_server::control::target::Target;
+
 use crate::cli::deploy::cluster::{Connection, as_json};
 use crate::cli::inspect::status::watch;
-use crate::control::api::requests;
-use crate::control::cluster::condition::ClusterReport;
-use crate::control::target::Target;
 use crate::ui::cluster::page;
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
 
 /// Show the nodes, the etcd members and where each group runs
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Refresh every second until Ctrl-C
     #[arg(long, conflicts_with = "json")]
     watch: bool,
@@ -23,7 +24,7 @@ pub struct Args {
 }
 
 /// Runs `cluster status`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
         let connection = Connection::find(&args.target)?;
         let report = connection

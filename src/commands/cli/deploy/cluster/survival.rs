@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use woodward_model::util::report::print_stderr;
+use woodward_server::cluster::survival::{Answer, Survival};
+use woodward_server::control::cluster::condition::ClusterReport;
+
 use super::act::POLL_INTERVAL;
-use crate::cluster::survival::{Answer, Survival};
-use crate::control::cluster::condition::ClusterReport;
-use crate::tools::operations::wait::attempts;
-use crate::util::report::print_stderr;
+use crate::operations::wait::attempts;
 
 /// The nodes need up to this long to repeat their checks after a change, and to publish the
 /// results.

@@ -1,18 +1,19 @@
 //! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview
 //! uses the same placement code as a real failover.
 
+use woodward_model::util::layout::pad;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::durations::tenths;
+use woodward_server::control::api::requests;
+use woodward_server::control::cluster::status::{ClusterStatus, Foretold};
+use woodward_server::control::target::Target;
+
 use super::{Connection, as_json};
-use crate::control::api::requests;
-use crate::control::cluster::status::{ClusterStatus, Foretold};
-use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, indented, paragraph, width};
-use crate::util::layout::pad;
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::durations::tenths;
 
 /// Preview where groups would move if nodes failed
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     what: Scenario,
 }
@@ -33,18 +34,17 @@ enum Scenario {
 }
 
 /// Runs `cluster what-if`, which changes nothing.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let Scenario::Kill { nodes, json, target } = &args.what;
     let connection = Connection::find(target)?;
     let nodes =
         nodes.iter().map(|node| connection.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
-    let forecasts =
-        match connection.get(requests::Foresee { dead: nodes.clone() })? {
-            Some(forecasts) => forecasts,
-            None => crate::tools::pacemaker::status::preview(&connection.status, &nodes).map_err(
-                |why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")),
-            )?,
-        };
+    let forecasts = match connection.get(requests::Foresee { dead: nodes.clone() })? {
+        Some(forecasts) => forecasts,
+        None => crate::pacemaker::status::preview(&connection.status, &nodes).map_err(|why| {
+            Failure::new(Code::Failed, format!("cannot predict the outcome: {why}"))
+        })?,
+    };
     let text = if *json {
         as_json(&forecasts)?
     } else {
@@ -56,7 +56,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Renders the groups of the `dead` nodes in start order, followed by the groups that are not
 /// affected.
-pub fn page(
+pub(crate) fn page(
     status: &ClusterStatus,
     dead: &[String],
     forecasts: &[Foretold],

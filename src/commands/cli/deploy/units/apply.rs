@@ -4,16 +4,17 @@
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+
 use super::change::{Change, Extent};
 use super::install::{check_name_conflicts, units_to_disable};
 use super::options::Dropped;
 use super::render_args::{RenderArgs, strict_failure};
 use super::summary::Report;
 use super::update::Update;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::operations::wait::{Timeout, WaitMonitor};
+use crate::systemd::systemctl::Manager;
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
 
 /// Make the installed and running units match a tree
 ///
@@ -23,7 +24,7 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 /// new revision. Fails if a service does not come up, and retries that service when
 /// it is repeated. The options of the installation stay in effect.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     asked: RenderArgs,
     #[command(flatten)]
@@ -48,7 +49,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units apply`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
     let manager = Manager::new(args.asked.scope(), None);
     let dir = args.output.clone().map_or_else(|| manager.unit_directory(), Ok)?;

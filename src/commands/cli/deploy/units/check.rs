@@ -3,21 +3,22 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest::{self, File, Step, What};
+use woodward_formats::units::private_environment;
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
-use crate::tools::systemd::Rendered;
-use crate::tools::systemd::unit_dir::{UnitDir, describe_conflict};
-use crate::units::manifest::{self, File, Step, What};
-use crate::units::private_environment;
-use crate::util::report::{self, Code, Failure};
+use crate::systemd::Rendered;
+use crate::systemd::unit_dir::{UnitDir, describe_conflict};
 
 /// Check that a directory's units match a tree
 ///
 /// Lists the files that differ and exits 1 if there are any. Drop-ins and unrelated
 /// files are ignored.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     asked: RenderArgs,
     /// Directory of the units
@@ -29,7 +30,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units check`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render_for_comparison(&args.output)?;
     let report = Report::new(&rendered);
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
@@ -41,7 +42,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 }
 
 /// Prints one line for each file that differs, and returns the exit code.
-pub fn check(
+pub(crate) fn check(
     rendered: &Rendered,
     files: &[File],
     dir: &Path,

@@ -3,19 +3,20 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest::{self, File, Step, What};
+use woodward_formats::units::private_environment;
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::render_args::RenderArgs;
-use crate::tools::systemd::unit_dir::{UnitDir, describe_conflict};
+use crate::systemd::unit_dir::{UnitDir, describe_conflict};
 use crate::ui::diff::hunks;
 use crate::ui::style::Style;
-use crate::units::manifest::{self, File, Step, What};
-use crate::units::private_environment;
-use crate::util::report::{self, Code, Failure};
 
 /// Show what generating units would change in a directory
 ///
 /// Prints a unified diff and, like diff, exits 1 if there are differences.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     asked: RenderArgs,
     /// Directory of the units
@@ -24,7 +25,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units diff`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render_for_comparison(&args.output)?;
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let place = UnitDir::open_read_only(&args.output)?;

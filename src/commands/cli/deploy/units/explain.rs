@@ -7,28 +7,28 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use woodward_formats::units::explain::{Explained, Origin, explain};
+use woodward_formats::units::model::Why;
+use woodward_formats::units::modes::supervised_subtree;
+use woodward_formats::units::read::{Loaded, UnitGraph};
+use woodward_formats::units::{self, manifest, names};
+use woodward_model::tree::WrittenKey;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_model::util::secrets::hide;
+use woodward_model::util::sort::CollectMap;
+use woodward_server::daemon::trees::variable;
 
 use super::render_args::RenderArgs;
 use crate::cli::develop::check::read_tree;
-use crate::daemon::trees::variable;
-use crate::tools::systemd::search_path::UnitSelection;
-use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tree::WrittenKey;
+use crate::systemd::search_path::UnitSelection;
+use crate::systemd::unit_dir::UnitDir;
 use crate::ui::style::indented;
-use crate::units::explain::{Explained, Origin, explain};
-use crate::units::model::Why;
-use crate::units::modes::supervised_subtree;
-use crate::units::read::{Loaded, UnitGraph};
-use crate::units::{self, manifest, names};
-use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::secrets::hide;
-use crate::util::sort::CollectMap;
 
 /// Show the tree key and rule behind each line of a unit
 ///
 /// Manually edited lines and lines from drop-ins are marked.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Name of a unit on this host, or a unit file
     #[arg(value_name = "UNIT")]
     unit: PathBuf,
@@ -71,7 +71,7 @@ struct Row<'e> {
 }
 
 /// Runs `woodward units explain`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let graph = UnitSelection::single(&args.unit, args.user_scope).read()?;
     let loaded = &requested_unit(&graph)?.loaded;
     let unit = regenerate(args, loaded)?;

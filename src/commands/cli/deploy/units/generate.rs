@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
+use woodward_formats::units::manifest::{self, File};
+use woodward_formats::units::private_environment;
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::check;
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
-use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::units::manifest::{self, File};
-use crate::units::private_environment;
-use crate::util::report::{self, Code, Failure};
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
 
 /// Generate systemd units from a tree
 ///
@@ -17,7 +18,7 @@ use crate::util::report::{self, Code, Failure};
 /// Manually written or edited files and drop-ins are left unchanged. Units that are
 /// no longer in the tree are removed. The tree keeps the mode that it has in DIR.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pub(super) asked: RenderArgs,
     /// Directory for the units [default: standard output]
@@ -66,7 +67,7 @@ impl Args {
 }
 
 /// Runs `woodward units generate`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     if args.plain {
         return super::plain::run(args);
     }

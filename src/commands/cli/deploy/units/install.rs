@@ -3,19 +3,20 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest::{Step, What};
+use woodward_model::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+
 use super::change::{Change, Extent};
 use super::options::Dropped;
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
 use super::update::Update;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::search_path::shadowed_units;
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::tools::systemd::{Rendered, enablement};
-use crate::units::manifest::{Step, What};
-use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use crate::operations::wait::{Timeout, WaitMonitor};
+use crate::systemd::search_path::shadowed_units;
+use crate::systemd::systemctl::Manager;
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
+use crate::systemd::{Rendered, enablement};
 
 /// Install a tree's units in systemd's unit directory
 ///
@@ -25,7 +26,7 @@ use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 /// stopped and removed. Without --now, changed units keep running until `units apply`
 /// restarts them. The options stay in effect for later installs and applies.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     asked: RenderArgs,
     #[command(flatten)]
@@ -47,7 +48,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units install`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::for_systemd("install the units", &args.timeout);
     let manager = Manager::new(args.asked.scope(), args.root.as_deref());
     let dir = manager.unit_directory()?;
@@ -143,7 +144,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Fails if a new unit would shadow another unit of the same name, usually one from a package. That
 /// unit would be ignored, and its process would be mistaken for a service of the tree.
-pub fn check_name_conflicts(
+pub(crate) fn check_name_conflicts(
     rendered: &Rendered,
     root: Option<&Path>,
     dir: &Path,
@@ -168,7 +169,7 @@ pub fn check_name_conflicts(
 
 /// Returns the removed units that start a tree at boot. They must be disabled, or their links would
 /// remain.
-pub fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> {
+pub(crate) fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> {
     let going =
         steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
     going.filter(|name| place.is_entry(name)).collect()

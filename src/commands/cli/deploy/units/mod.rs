@@ -1,6 +1,6 @@
 //! The `woodward units` commands, which convert trees to systemd units and back.
 //!
-//! [`crate::units`] renders a plan as unit text. This module writes the files, calls `systemctl`
+//! [`woodward_formats::units`] renders a plan as unit text. This module writes the files, calls `systemctl`
 //! and prints the reports.
 //!
 //! ```text
@@ -29,16 +29,16 @@ mod update;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use woodward_model::util::report;
 
-use crate::tools::systemd::{
+use crate::systemd::{
     admission, credentials, directories, environment, exec, generator, log_file, pipe,
     root_environment, started,
 };
-use crate::util::report;
 
 /// Convert trees to systemd units and back
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     command: UnitsCommand,
 }
@@ -148,7 +148,7 @@ impl UnitsCommand {
 }
 
 /// Runs the selected `units` subcommand.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     if args.command.runs_as_root_beside_service() {
         root_environment::discard_service_variables();
     }

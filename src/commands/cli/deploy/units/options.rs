@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use woodward_formats::units::manifest::KeptOptions;
+use woodward_formats::units::supervised::RunCommand;
+use woodward_formats::units::{Release, names};
+use woodward_model::tree::syntax::head;
+use woodward_model::util::report::{Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+
 use super::render_args::RenderArgs;
-use crate::tools::systemd::installed::{Installed, Role};
-use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tree::syntax::head;
-use crate::units::manifest::KeptOptions;
-use crate::units::supervised::RunCommand;
-use crate::units::{Release, names};
-use crate::util::report::{Failure, print_stderr};
-use crate::util::sort::StableSort;
+use crate::systemd::installed::{Installed, Role};
+use crate::systemd::unit_dir::UnitDir;
 
 // The flags that drop options. A doc comment here would replace the help text of the commands.
 #[derive(clap::Args, Default)]

@@ -1,16 +1,17 @@
 //! `woodward units package`.
 
+use woodward_formats::units::forecast::pools;
+use woodward_model::tree::packaged::{self, PACKAGES, Packaged};
+use woodward_model::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use woodward_model::util::values::quantities;
+
 use crate::cli::deploy::units::render_args::RenderArgs;
 use crate::cli::deploy::units::render_args::strict_failure;
 use crate::cli::deploy::units::summary::Report;
-use crate::tools::systemd::package::{
+use crate::systemd::package::{
     Contents, PROGRAM, Package, Selection, UNIT_DIR, build, default_name, parse_package_name,
     parse_package_version,
 };
-use crate::tree::packaged::{self, PACKAGES, Packaged};
-use crate::units::forecast::pools;
-use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
-use crate::util::values::quantities;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 /// provide the tree's other programs.
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("kind").required(true)))]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     asked: RenderArgs,
     /// Build a Debian package (requires dpkg)
@@ -59,7 +60,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units package`.
-pub fn run(mut args: Args) -> Result<Code, Failure> {
+pub(crate) fn run(mut args: Args) -> Result<Code, Failure> {
     if args.asked.user_scope {
         return Err(Failure::usage(
             "cannot package units for systemctl --user: a package starts system services",
@@ -68,7 +69,7 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     let source = args.asked.tree.clone();
     let name = match args.name.take() {
         Some(name) => name,
-        None => match crate::daemon::trees::literal_tree_id(&source) {
+        None => match woodward_server::daemon::trees::literal_tree_id(&source) {
             Some(id) => default_name(&id)?,
             None => default_name(&args.asked.render()?.plan.tree.id)?,
         },

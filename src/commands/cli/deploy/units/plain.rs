@@ -5,20 +5,22 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::manifest::{self, HandsOff};
+use woodward_formats::units::native::plain;
+use woodward_formats::units::native::plain::losses::Loss;
+use woodward_formats::units::read::text::parse;
+use woodward_formats::units::{Rendering, Unit, escape};
+use woodward_model::safe_path;
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+
 use super::generate::Args;
 use super::summary::{Deviation, PLAIN, Report};
 use crate::cli::develop::check::read_tree_with_keys;
-use crate::safe_path;
-use crate::tools::systemd::Rendered;
-use crate::tools::systemd::search_path::shadowed_units;
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::units::manifest::{self, HandsOff};
-use crate::units::native::plain::{self, losses::Loss};
-use crate::units::read::text::parse;
-use crate::units::{Rendering, Unit, escape};
-use crate::util::diagnostic::Severity;
-use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::systemd::Rendered;
+use crate::systemd::search_path::shadowed_units;
+use crate::systemd::systemctl::Manager;
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
 
 pub(super) fn run(args: &Args) -> Result<Code, Failure> {
     let (rendered, losses) = render(args)?;

@@ -2,24 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::{Scope, manifest, private_environment};
+use woodward_model::tree;
+use woodward_model::tree::syntax::head;
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::change::Progress;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::installed::forget_units;
-use crate::tools::systemd::systemctl::slices_of;
-use crate::tools::systemd::systemctl::{Manager, unit_patterns};
-use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
-use crate::tools::systemd::{claim, enablement};
-use crate::tree;
-use crate::tree::syntax::head;
-use crate::units::{Scope, manifest, private_environment};
-use crate::util::report::{self, Code, Failure};
+use crate::operations::wait::{Timeout, WaitMonitor};
+use crate::systemd::installed::forget_units;
+use crate::systemd::systemctl::slices_of;
+use crate::systemd::systemctl::{Manager, unit_patterns};
+use crate::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
+use crate::systemd::{claim, enablement};
 
 /// Stop a tree and remove its units
 ///
 /// If a unit was edited manually, nothing is stopped or removed unless you pass
 /// --force. Drop-ins are kept.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree file, or the id of a tree
     #[arg(value_name = "TREE")]
     tree: PathBuf,
@@ -37,7 +38,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units remove`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let _wait = WaitMonitor::for_systemd("remove the units", &args.timeout);
     let scope = if args.user_scope { Scope::User } else { Scope::System };
     let manager = Manager::new(scope, args.root.as_deref());

@@ -2,28 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::modes::Modes;
+use woodward_formats::units::occurrences;
+use woodward_formats::units::template::{self, Instances};
+use woodward_formats::units::{self, Deviation, Mode, Options, Release, Scope, names};
+use woodward_model::plan::files::add_digest_variable;
+use woodward_model::tree;
+use woodward_model::tree::named_files::Hashing;
+use woodward_model::tree::packaged::Packaged;
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_server::daemon::trees::variable;
+
 use super::options::Dropped;
 use crate::cli::develop::check::read_tree_with_keys;
-use crate::daemon::trees::variable;
-use crate::plan::files::add_digest_variable;
-use crate::tools::systemd::search_path::overridden_units;
-use crate::tools::systemd::systemctl::{self, Manager};
-use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tools::systemd::{Rendered, program, this_program};
-use crate::tree::named_files::Hashing;
-use crate::tree::packaged::Packaged;
-use crate::tree::{self};
-use crate::units::modes::Modes;
-use crate::units::occurrences;
-use crate::units::template::{self, Instances};
-use crate::units::{self, Deviation, Mode, Options, Release, Scope, names};
-use crate::util::diagnostic::Severity;
-use crate::util::report::{Code, Failure};
-use crate::util::sort::{CollectMap, StableSort};
+use crate::systemd::search_path::overridden_units;
+use crate::systemd::systemctl::{self, Manager};
+use crate::systemd::unit_dir::UnitDir;
+use crate::systemd::{Rendered, program, this_program};
 
 /// The tree to render and the options for rendering it.
 #[derive(clap::Args, Clone)]
-pub struct RenderArgs {
+pub(crate) struct RenderArgs {
     /// Tree file
     #[arg(value_name = "TREE")]
     pub tree: PathBuf,
@@ -216,7 +217,7 @@ impl RenderArgs {
     /// Returns the options for reading the tree as on the target host. The caller's environment is
     /// left out, except for the variables named with `--env`.
     pub fn tree_options(&self, vars: &[(String, String)]) -> tree::Options {
-        let here = crate::settings::boot::tree_options();
+        let here = woodward_host::settings::boot::tree_options();
         let given = |given: &String| match given.split_once('=') {
             Some((name, value)) => Some((name.to_owned(), value.to_owned())),
             None => here
@@ -288,7 +289,7 @@ fn prefix(text: &str) -> Result<String, String> {
 }
 
 /// Returns the error for `--strict` if the units have deviations that were not accepted.
-pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
+pub(crate) fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
     let unaccepted = rendered.rendering.unaccepted(&rendered.options);
     let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
     names.stable_sort();

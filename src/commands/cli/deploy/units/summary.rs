@@ -7,14 +7,14 @@
 use std::path::Path;
 
 use serde::Serialize;
+use woodward_formats::units::manifest::{File, Step, What};
+use woodward_formats::units::{Mode, Weight, occurrences, surroundings};
+use woodward_model::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::pluralize;
 
-use crate::tools::systemd::Rendered;
+use crate::systemd::Rendered;
 use crate::ui::style::indented;
-use crate::units::manifest::{File, Step, What};
-use crate::units::{Mode, Weight, occurrences, surroundings};
-use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
-use crate::util::sort::StableSort;
-use crate::util::values::pluralize;
 
 /// The mode in the report of an export.
 pub(super) const PLAIN: &str = "plain";
@@ -23,7 +23,7 @@ const REFERENCE: &str = "/usr/share/doc/woodward/docs/reference";
 
 /// The report of a rendering.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// The id of the tree.
     pub tree: String,
     /// The requested mode.
@@ -48,7 +48,7 @@ pub struct Report {
 
 /// The changes to a directory of units.
 #[derive(Debug, Serialize)]
-pub struct Files {
+pub(crate) struct Files {
     /// The path of the directory.
     pub directory: String,
     /// Whether the changes were carried out.
@@ -67,7 +67,7 @@ pub struct Files {
 
 /// A generated unit.
 #[derive(Debug, Serialize)]
-pub struct Unit {
+pub(crate) struct Unit {
     /// The unit's file name.
     pub name: String,
     /// The path of the child that the unit represents.
@@ -79,7 +79,7 @@ pub struct Unit {
 
 /// The mode chosen for a subtree.
 #[derive(Debug, Serialize)]
-pub struct Choice {
+pub(crate) struct Choice {
     /// The path of the subtree.
     pub path: String,
     /// `native` or `supervised`.
@@ -90,7 +90,7 @@ pub struct Choice {
 
 /// A difference in behavior between the units and the tree.
 #[derive(Debug, Serialize)]
-pub struct Deviation {
+pub(crate) struct Deviation {
     /// The path of the affected child.
     pub path: String,
     /// The name of the deviation.
@@ -108,7 +108,7 @@ pub struct Deviation {
 
 /// A unit that the template cannot express for one of its values.
 #[derive(Debug, Serialize)]
-pub struct Misfit {
+pub(crate) struct Misfit {
     /// The unit's file name.
     pub unit: String,
     /// The systemd key whose value differs, or empty if the unit has a different set of lines.

@@ -7,17 +7,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_formats::units::Scope;
+use woodward_formats::units::private_environment;
+use woodward_model::tree::Files;
+use woodward_model::tree::packaged::Packaged;
+use woodward_model::util::report::{Code, Failure};
+
 use super::apply::print_plan;
 use super::change::{Change, Extent, Request};
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::enablement;
-use crate::tools::systemd::installed::{Installed, UnitTexts};
-use crate::tools::systemd::unit_dir::{UnitDir, file_error};
-use crate::tree::Files;
-use crate::tree::packaged::Packaged;
-use crate::units::Scope;
-use crate::units::private_environment;
-use crate::util::report::{Code, Failure};
+use crate::operations::wait::{Timeout, WaitMonitor};
+use crate::systemd::enablement;
+use crate::systemd::installed::{Installed, UnitTexts};
+use crate::systemd::unit_dir::{UnitDir, file_error};
 
 const UNIT_DIRECTORY: &str = "/usr/lib/systemd/system";
 /// The timeout for a package that specifies none. The package manager holds its lock meanwhile.
@@ -27,7 +28,7 @@ const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Apply the units of an upgraded package to the running services
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Directory with the previous units
     #[arg(value_name = "DIRECTORY")]
     before: PathBuf,
@@ -42,7 +43,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units switch`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let timeout = Timeout { timeout: args.timeout.timeout.or(Some(DEFAULT_TIMEOUT)) };
     let wait = WaitMonitor::for_systemd("upgrade the units", &timeout);
 

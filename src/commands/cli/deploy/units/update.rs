@@ -2,23 +2,24 @@
 
 use std::path::Path;
 
+use woodward_formats::units::forecast::pools;
+use woodward_formats::units::manifest::{self, File, Step, What};
+use woodward_formats::units::private_environment;
+use woodward_model::plan::{Identity, WorkerPlan};
+use woodward_model::tree::moved;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::pluralize;
+use woodward_server::daemon::trees::literal_tree_id;
+
 use super::change::{Extent, Request};
 use super::options::Dropped;
 use super::render_args::RenderArgs;
-use crate::daemon::trees::literal_tree_id;
-use crate::plan::{Identity, WorkerPlan};
-use crate::tools::systemd::installed::{Installed, UnitTexts, instances};
-use crate::tools::systemd::search_path::overridden_units;
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tools::systemd::{Rendered, enablement};
-use crate::tree::moved;
-use crate::units::forecast::pools;
-use crate::units::manifest::{self, File, Step, What};
-use crate::units::private_environment;
-use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::sort::CollectMap;
-use crate::util::values::pluralize;
+use crate::systemd::installed::{Installed, UnitTexts, instances};
+use crate::systemd::search_path::overridden_units;
+use crate::systemd::systemctl::Manager;
+use crate::systemd::unit_dir::UnitDir;
+use crate::systemd::{Rendered, enablement};
 
 /// The new units of a tree, beside those that are installed.
 pub(super) struct Update {
@@ -221,7 +222,8 @@ fn admit(rendered: &Rendered, file: &Path, old: &UnitTexts) -> Result<(), Failur
     let is_supervised = |path: &str| {
         let mut choices = rendered.rendering.choices.iter();
         choices.any(|it| {
-            it.mode == crate::units::Mode::Supervised && Path::new(path).starts_with(&it.path)
+            it.mode == woodward_formats::units::Mode::Supervised
+                && Path::new(path).starts_with(&it.path)
         })
     };
     let mut admission = rendered.admission.clone();

@@ -1,5 +1,5 @@
 //! `woodward import acs-cdb`: the file handling and output. The conversion is in
-//! [`crate::import::acs`]. Existing files are treated as follows:
+//! [`woodward_formats::acs`]. Existing files are treated as follows:
 //!
 //! | Existing file | Result |
 //! |---|---|
@@ -15,14 +15,15 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::acs::{self, Hand, scripts};
+use woodward_model::tree;
+use woodward_model::util::atomic_file::{self, Access, Staged};
+use woodward_model::util::input::{self, limits};
+use woodward_model::util::report::{self, Code, Failure};
+
 use crate::cli::develop::check::summary;
-use crate::import::acs::{self, Hand, scripts};
-use crate::tree;
 use crate::ui::diff::unified;
 use crate::ui::style::Style;
-use crate::util::atomic_file::{self, Access, Staged};
-use crate::util::input::{self, limits};
-use crate::util::report::{self, Code, Failure};
 
 /// Convert an ACS configuration database to tree files
 ///

@@ -1,5 +1,5 @@
 //! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's
-//! file to a tree file. The conversion is in [`crate::import`].
+//! file to a tree file. The conversion is in [`woodward_model::import`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,17 +7,19 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use woodward_formats::{compose, crontab};
+use woodward_model::import::{self, Asked, Imported, procfile};
+use woodward_model::tree::{self, Files};
+use woodward_model::util::atomic_file::{self, Access, PRIVATE, Staged};
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::super::check::summary;
 use super::Obstacles;
-use crate::import::{self, Asked, Imported, crontab, procfile};
-use crate::tree::{self, Files};
-use crate::util::atomic_file::{self, Access, PRIVATE, Staged};
-use crate::util::diagnostic::Severity;
-use crate::util::report::{self, Code, Failure};
 
 /// The options shared by these commands.
 #[derive(clap::Args)]
-pub struct Common {
+pub(crate) struct Common {
     /// Write the tree to this file [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -35,7 +37,7 @@ pub struct Common {
 /// reported and noted in comments in the tree. The exit status is 0 only if
 /// everything was imported.
 #[derive(clap::Args)]
-pub struct Supervisord {
+pub(crate) struct Supervisord {
     /// The supervisord configuration file
     #[arg(value_name = "CONF")]
     file: PathBuf,
@@ -49,7 +51,7 @@ pub struct Supervisord {
 /// Skipped lines are reported. The exit status is 0 only if everything was
 /// imported.
 #[derive(clap::Args)]
-pub struct Procfile {
+pub(crate) struct Procfile {
     /// The Procfile to convert
     #[arg(value_name = "PROCFILE", default_value = "Procfile")]
     file: PathBuf,
@@ -72,7 +74,7 @@ pub struct Procfile {
 /// have no equivalent are reported and noted in comments in the tree. The exit
 /// status is 0 only if everything was imported.
 #[derive(clap::Args)]
-pub struct Compose {
+pub(crate) struct Compose {
     /// The Compose file, such as compose.yaml
     #[arg(value_name = "COMPOSE")]
     file: PathBuf,
@@ -89,7 +91,7 @@ pub struct Compose {
 /// which each line names a user. The exit status is 0 only if everything was
 /// imported.
 #[derive(clap::Args)]
-pub struct Crontab {
+pub(crate) struct Crontab {
     /// The crontab, such as a file with the output of crontab -l
     #[arg(value_name = "CRONTAB")]
     file: PathBuf,
@@ -104,7 +106,7 @@ pub struct Crontab {
 }
 
 /// Runs `import crontab`.
-pub fn crontab(args: &Crontab) -> Result<Code, Failure> {
+pub(crate) fn crontab(args: &Crontab) -> Result<Code, Failure> {
     let owner = match &args.run_as {
         Some(user) => crontab::Owner::User(user.clone()),
         None if args.system => crontab::Owner::System,
@@ -115,13 +117,13 @@ pub fn crontab(args: &Crontab) -> Result<Code, Failure> {
 }
 
 /// Runs `import supervisord`.
-pub fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
+pub(crate) fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
     let asked = import_request(&args.file, &args.common);
     write_and_report(&args.file, &args.common, import::supervisord::import(&asked))
 }
 
 /// Runs `import procfile`.
-pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
+pub(crate) fn procfile(args: &Procfile) -> Result<Code, Failure> {
     let foreman = procfile::Foreman {
         formation: args.formation.clone(),
         port: args.port,
@@ -132,16 +134,16 @@ pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
 }
 
 /// Runs `import compose`.
-pub fn compose(args: &Compose) -> Result<Code, Failure> {
+pub(crate) fn compose(args: &Compose) -> Result<Code, Failure> {
     let asked = import_request(&args.file, &args.common);
     let path = asked.environment.get("PATH").cloned().unwrap_or_default();
     let is_here =
         |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
     let engine = args.engine.as_deref().unwrap_or(here);
-    let read_image = crate::tools::container::image_health_checks(engine);
+    let read_image = crate::container::image_health_checks(engine);
 
-    let imported = import::compose::import_with_images(&asked, engine, &read_image);
+    let imported = compose::import_with_images(&asked, engine, &read_image);
     write_and_report(&args.file, &args.common, imported.map(merge_notes))
 }
 
@@ -253,7 +255,7 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
 
 /// Writes an imported tree so that other users cannot read it, because any of its values may be a
 /// password. An existing file keeps the access of its group, unless every user could read it.
-pub fn write_tree(output: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn write_tree(output: &Path, text: &str) -> io::Result<()> {
     let is_public = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o004 != 0;
     if fs::metadata(output).is_ok_and(is_public) {
         fs::set_permissions(output, fs::Permissions::from_mode(PRIVATE))?;

@@ -7,8 +7,7 @@ mod obstacles;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-
-use crate::util::report::{self, Code, Failure};
+use woodward_model::util::report::{self, Code, Failure};
 
 pub(in crate::cli) use files::write_tree;
 pub(in crate::cli) use obstacles::Obstacles;
@@ -17,7 +16,7 @@ pub(in crate::cli) use obstacles::Obstacles;
 ///
 /// To convert systemd units, use `woodward units import`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(subcommand)]
     from: From,
 }
@@ -39,7 +38,7 @@ enum From {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(match &args.from {
         From::AcsCdb(args) => acs_cdb::run(args),
         From::Supervisord(args) => files::supervisord(args),

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use woodward_engine::spec::{Child, Children, Kind, Supervisor};
-
-use crate::plan::Plan;
-use crate::tree::service::contained::missing_source;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::report::{Code, print_stderr};
-use crate::util::values::pluralize;
+use woodward_model::plan::Plan;
+use woodward_model::tree::service::contained::missing_source;
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::report::{Code, print_stderr};
+use woodward_model::util::values::pluralize;
 
 /// The reasons why a valid tree would not start completely.
-pub struct Obstacles {
+pub(crate) struct Obstacles {
     /// What this host lacks. The tree may be meant for another host, so these do not change the
     /// exit status.
     on_this_host: BTreeSet<String>,

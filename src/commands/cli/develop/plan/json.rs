@@ -5,20 +5,20 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use woodward_engine::forecast::crash_effects;
 use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
+use woodward_host::record::format::rfc3339;
+use woodward_model::plan::{Plan, outline};
+use woodward_model::tree::{Reading, WrittenKey};
+use woodward_model::util::input::limits::RESTART_ENTRIES;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::secrets::{hide_key, hide_value};
 
-use crate::plan::{Plan, outline};
-use crate::record::format::rfc3339;
-use crate::tree::{Reading, WrittenKey};
 use crate::ui::plan::{longest_stop, next_runs, ready_when};
-use crate::util::input::limits::RESTART_ENTRIES;
-use crate::util::report::{self, Code, Failure};
-use crate::util::secrets::{hide_key, hide_value};
 
 /// Prints the tree with one entry for each child. A supervisor precedes its children.
 ///
 /// Each entry lists its whole restart group, so the output can be far larger than the plan. It is
 /// therefore printed entry by entry.
-pub fn print_tree(plan: &Plan) -> Result<(), Failure> {
+pub(crate) fn print_tree(plan: &Plan) -> Result<(), Failure> {
     if let Err(exceeded) = RESTART_ENTRIES.check(count_restart_entries(&plan.tree.root)) {
         let message = format!("cannot print the plan of {} as JSON: {exceeded}", plan.tree.id);
         let hint = "leave out --json for a plan that abbreviates large restart groups";
@@ -146,7 +146,7 @@ fn describe(plan: &Plan, child: &Child) -> Value {
 }
 
 /// Returns every key of one child. A key that has its default value has no file and no line.
-pub fn keys(path: &str, all: &[WrittenKey]) -> Value {
+pub(crate) fn keys(path: &str, all: &[WrittenKey]) -> Value {
     let keys = all.iter().map(|written| {
         json!({
             "key": written.key,
@@ -159,7 +159,7 @@ pub fn keys(path: &str, all: &[WrittenKey]) -> Value {
 }
 
 /// Returns every variable with its value and origin.
-pub fn variables(reading: &Reading) -> Value {
+pub(crate) fn variables(reading: &Reading) -> Value {
     let variables = reading.variables.iter().map(|known| {
         json!({"name": known.name, "value": hide_value(&known.name, &known.value), "origin": known.origin})
     });

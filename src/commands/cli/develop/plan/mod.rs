@@ -6,21 +6,22 @@ mod json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use woodward_model::tree::{Options, Reading, TreeKeys, WrittenKey};
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::secrets::{hide_key, hide_value};
+use woodward_server::control::resolve;
+use woodward_server::daemon::trees::variable;
+
 use super::check::{read_keys, read_tree_with_format};
-use crate::control::resolve;
-use crate::daemon::trees::variable;
-use crate::tree::{Options, Reading, TreeKeys, WrittenKey};
 use crate::ui;
 use crate::ui::style::wrap_indented;
 use crate::ui::style::{Style, WIDTH, blanks, width};
 use crate::ui::svg;
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure};
-use crate::util::secrets::{hide_key, hide_value};
 
 /// Show a tree's start order and what each crash restarts
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Tree file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -42,12 +43,12 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(show(args))
 }
 
 fn show(args: Args) -> Result<Code, Failure> {
-    let options = Options { vars: args.set, ..crate::settings::boot::tree_options() };
+    let options = Options { vars: args.set, ..woodward_host::settings::boot::tree_options() };
     let style = Style::for_stdout();
 
     if let Some(asked) = &args.path {

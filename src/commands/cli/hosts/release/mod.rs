@@ -9,10 +9,11 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::util::report::Code;
+use woodward_server::control::api::ApiError;
+use woodward_server::control::hosts::protocol::Revision;
+
 use super::identity::{have_same_source, time_of};
-use crate::control::api::ApiError;
-use crate::control::hosts::protocol::Revision;
-use crate::util::report::Code;
 
 /// What a rollback means for one tree on one host.
 pub(super) enum RollbackAction {

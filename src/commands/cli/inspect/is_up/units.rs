@@ -4,18 +4,18 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::state::{ChildState, Moment};
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure};
+use woodward_runtime::verdict::{Proof, Uptimes, Verdict, is_up};
+use woodward_server::control::client::Client;
+use woodward_server::control::wait;
 
 use super::{Args, check_daemons};
 use crate::cli::installed::{Division, Selected};
-use crate::control::client::Client;
-use crate::control::wait;
-use crate::os::clock;
-use crate::record::analysis::condition::Report;
-use crate::record::state::{ChildState, Moment};
-use crate::record::view::State;
-use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_up};
-use crate::tools::operations::is_up::UpCheck;
-use crate::util::report::{Code, Failure};
+use crate::operations::is_up::UpCheck;
 
 /// The pause between two queries, because systemctl cannot announce changes.
 const QUERY_INTERVAL: Duration = Duration::from_millis(250);
@@ -114,7 +114,7 @@ fn snapshot(tree: &Selected, records: Vec<ChildState>, now: Moment) -> UpCheck {
         child.state == State::Stopped
             && missing
                 .iter()
-                .any(|below| crate::record::format::is_within(&below.path, &child.path))
+                .any(|below| woodward_host::record::format::is_within(&below.path, &child.path))
     };
     let command = match (troubled, records.iter().find(is_stopped_at_or_above)) {
         (Some(child), _) => Some(tree.journalctl([child.path.as_str()])),

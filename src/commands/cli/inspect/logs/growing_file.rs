@@ -11,8 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::safe_path;
-use crate::util::report;
+use woodward_model::safe_path;
+use woodward_model::util::report;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::record::Line;
-use crate::record::log_search::search::StreamKey;
+use woodward_host::record::Line;
+use woodward_host::record::log_search::search::StreamKey;
 
 pub(super) fn key(line: &Line) -> StreamKey {
     (line.path.clone(), line.stream.clone())

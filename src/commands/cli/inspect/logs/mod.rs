@@ -13,23 +13,23 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use woodward_host::record::Line;
+use woodward_host::record::log_search::filter;
+use woodward_host::record::log_search::filter::Filter;
+use woodward_host::record::log_search::search::{Cursor, Search, StreamKey};
+use woodward_host::record::output::stores::Store;
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_model::util::sort::StableSort;
+use woodward_server::control::api::{Dropped, requests};
+use woodward_server::control::client::{Client, encode};
+use woodward_server::control::comes_after;
+use woodward_server::control::log_search::{self, LastLines, Sources};
+use woodward_server::control::offline::LastKnown;
+use woodward_server::control::stored_output::{self, History};
+use woodward_server::control::target::{Target, invalid_response, query_each};
 
 use super::events::history_directory;
 use super::successor::{Followed, connection_closed};
-use crate::control::api::{Dropped, requests};
-use crate::control::client::{Client, encode};
-use crate::control::comes_after;
-use crate::control::log_search::{self, LastLines, Sources};
-use crate::control::offline::LastKnown;
-use crate::control::stored_output::{self, History};
-use crate::control::target::{Target, invalid_response, query_each};
-use crate::record::Line;
-use crate::record::log_search::filter;
-use crate::record::log_search::filter::Filter;
-use crate::record::log_search::search::{Cursor, Search, StreamKey};
-use crate::record::output::stores::Store;
-use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::util::sort::StableSort;
 use missed::{key, missed_lines};
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
@@ -52,7 +52,7 @@ use printer::Printer;
 /// With --json, lines from a file have no color codes or cursor controls, and
 /// their `seq` and `generation` are 0. An unknown time is `"at": 0`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*'
     /// [default: all]
     #[arg(value_name = "PATH")]
@@ -86,7 +86,7 @@ const MAX_PATH_LIST_BYTES: usize = 8 << 10;
 const NO_RESPONSE_NOTE: &str = "its lines are missing";
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(logs(&args).map(|()| Code::Done))
 }
 
@@ -124,7 +124,7 @@ fn logs(args: &Args) -> Result<(), Failure> {
             let is_removed = |path: &String| {
                 client
                     .as_ref()
-                    .is_ok_and(|it| crate::control::offline::is_in_running_tree(it, path))
+                    .is_ok_and(|it| woodward_server::control::offline::is_in_running_tree(it, path))
             };
             if !paths.is_empty() && paths.iter().all(is_removed) { Ok(()) } else { Err(failure) }
         }
@@ -293,7 +293,7 @@ fn fit_in_request(paths: &[String]) -> bool {
 
 /// Shows stored output without a daemon.
 fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
-    let host = crate::control::target::last_host();
+    let host = woodward_server::control::target::last_host();
     let (stores, lines) = stored_output::find(&host, args.state.as_deref(), &known, paths);
     let search = Search::new(filter, &stores, lines, || {
         known.into_iter().map(|last| last.all_events).collect()

@@ -3,20 +3,21 @@
 
 use std::path::Path;
 
+use woodward_model::util::report::{Code, Failure};
+use woodward_server::control::api::requests;
+use woodward_server::control::client::{Client, Endpoint};
+pub(crate) use woodward_server::control::log_search::contains;
+use woodward_server::control::offline::{self, LastKnown};
+use woodward_server::control::target::{Target, warn_if_silent};
+
 use crate::cli::control::selection::{is_pattern, matching, suggest_replicas};
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::api::requests;
-use crate::control::client::{Client, Endpoint};
-pub(crate) use crate::control::log_search::contains;
-use crate::control::offline::{self, LastKnown};
-use crate::control::target::{Target, warn_if_silent};
-use crate::util::report::{Code, Failure};
 
 /// A daemon and the full paths that are selected in it. No paths means everything.
-pub type Query<'c> = (&'c Endpoint, Vec<String>);
+pub(crate) type Query<'c> = (&'c Endpoint, Vec<String>);
 
 /// The services that the command line selects, and where their data is.
-pub enum ResolvedScope<'c> {
+pub(crate) enum ResolvedScope<'c> {
     /// Services of running daemons.
     Running(&'c Client, Vec<Query<'c>>),
     /// Services that only the histories know. The command shows what is stored and then reports
@@ -32,7 +33,7 @@ pub enum ResolvedScope<'c> {
 }
 
 /// The arguments that select services and the daemons or histories to look in.
-pub struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     /// Paths and patterns.
     pub paths: &'a [String],
     /// The value of `--state`.

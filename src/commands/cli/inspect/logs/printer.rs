@@ -1,15 +1,15 @@
 //! Formats lines of output as text or JSON.
 
-use crate::os::clock;
-use crate::record::log_search::filter::displayed;
-use crate::record::{Line, format};
-use crate::util::report;
+use woodward_host::os::clock;
+use woodward_host::record::log_search::filter::displayed;
+use woodward_host::record::{Line, format};
+use woodward_model::util::report;
 
 /// The buffer is written when it has this many bytes.
 const FLUSH_THRESHOLD: usize = 64 << 10;
 
 /// Writes lines to standard output through a buffer.
-pub struct Printer {
+pub(crate) struct Printer {
     json: bool,
     /// The only selected path, whose lines need no prefix.
     single: Option<String>,

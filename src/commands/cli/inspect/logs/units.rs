@@ -6,20 +6,22 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use woodward_formats::units;
+use woodward_formats::units::read::Loaded;
+use woodward_host::os::clock;
+use woodward_host::record::Line;
+use woodward_host::record::log_search::filter::Filter;
+use woodward_host::record::log_search::journal;
+use woodward_host::record::log_search::search::Search;
+use woodward_host::record::log_search::unit_journal::UnitJournal;
+use woodward_host::record::output::stores::{Store, StoredFile};
+use woodward_model::util::report::{self, Code, Failure};
+
 use super::growing_file::GrowingFile;
 use super::paths::{ResolvedScope, Scope};
 use super::printer::Printer;
 use super::{Args, OtherSources, from_daemons, print};
 use crate::cli::installed::{Division, Selected};
-use crate::os::clock;
-use crate::record::Line;
-use crate::record::log_search::filter::Filter;
-use crate::record::log_search::journal;
-use crate::record::log_search::search::Search;
-use crate::record::log_search::unit_journal::UnitJournal;
-use crate::record::output::stores::{Store, StoredFile};
-use crate::units::{self, read::Loaded};
-use crate::util::report::{self, Code, Failure};
 
 /// How many followed lines may wait for the terminal.
 const QUEUE: usize = 1024;

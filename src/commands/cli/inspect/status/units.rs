@@ -2,14 +2,15 @@
 
 use std::collections::HashSet;
 
+use woodward_host::record::analysis::condition::Report;
+use woodward_model::util::report::{Code, Failure};
+
 use super::{
     Args, Content, StatusOutput, absent_tree_note, absent_trees, bare_page, draw_problems,
     show_all, show_selection,
 };
 use crate::cli::installed::{Division, Selected};
-use crate::record::analysis::condition::Report;
 use crate::ui::page::{Page, tables};
-use crate::util::report::{Code, Failure};
 
 /// Shows the installed trees, followed by what the daemons report.
 pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Failure> {

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use axum::http::HeaderName;
 use sd_notify::NotifyState;
+use woodward_host::net::renewed::Reloadable;
+use woodward_host::settings::{self, Flag, Settings};
+use woodward_model::util::report::{self, Code, Failure, print_stderr};
+use woodward_server::control::places::Host;
+use woodward_server::control::target::{self, Target};
+use woodward_server::daemon::trees::{cannot_read_settings, variable};
 
-use crate::control::places::Host;
-use crate::control::target::{self, Target};
-use crate::daemon::trees::{cannot_read_settings, variable};
-use crate::net::renewed::Reloadable;
-use crate::settings::{self, Flag, Settings};
-use crate::tools::systemd::installed::server::UnitServer;
-use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::systemd::installed::server::UnitServer;
 use crate::web::access::{Access, Entry, Proxy, new_key};
 use crate::web::accounts::{self, Accounts, Role};
 use crate::web::history::Histories;
@@ -30,7 +30,7 @@ use crate::web::server::{self, is_loopback};
 /// has access.
 #[derive(clap::Args)]
 #[command(after_help = "Run `woodward settings` to list the web_* settings that --set accepts.")]
-pub struct Args {
+pub(crate) struct Args {
     /// Listen on this address, such as 127.0.0.1:8470 [setting web_listen]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
@@ -60,7 +60,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub(crate) fn run(args: Args) -> ExitCode {
     report::end(web(args))
 }
 

@@ -4,10 +4,10 @@ use std::io::{BufRead, IsTerminal};
 use std::path::Path;
 
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 
 use super::Args;
-use crate::util::layout::{self, Column};
-use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::web::accounts;
 
 /// Lists, adds or removes accounts in `file`.

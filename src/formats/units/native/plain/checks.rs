@@ -6,10 +6,10 @@
 //! would leave a job inactive, not failed.
 
 use woodward_engine::spec::Order;
+use woodward_model::plan::WorkerPlan;
 
 use super::process::shell;
 use super::{is_manual, is_service, leaders, pull_in, set, steps};
-use crate::plan::WorkerPlan;
 use crate::units::native::layout::{Layout, Node, NodeIndex, NodeKind};
 use crate::units::native::waits::is_step;
 use crate::units::{Options, Scope, Section, Unit, escape};

@@ -7,10 +7,11 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
+use woodward_model::plan::files::normalize;
+use woodward_model::plan::{Sandbox, WorkerPlan};
+
 use super::process::shell;
 use super::{pull_in, set};
-use crate::plan::files::normalize;
-use crate::plan::{Sandbox, WorkerPlan};
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Line, Options, Scope, Section, Unit, escape, template};
 

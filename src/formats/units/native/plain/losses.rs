@@ -5,18 +5,18 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
 use woodward_engine::spec::{Exhausted, InitialStart, Restart, Worker};
+use woodward_model::plan::{Plan, WorkerPlan};
+use woodward_model::tree::ExportedKey;
+use woodward_model::tree::keys::Plain;
 
 use super::{checks, is_restarted, is_service, leaders, process, start_limit, steps};
-use crate::plan::{Plan, WorkerPlan};
-use crate::tree::ExportedKey;
-use crate::tree::keys::Plain;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::native::{followers, gate, optional};
 use crate::units::{Deviation, Options, Rendering, Section, Unit, Weight, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Loss {
+pub struct Loss {
     pub path: String,
     pub name: &'static str,
     pub text: String,
@@ -147,7 +147,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns one loss of each name, without a path.
-pub(crate) fn all() -> impl Iterator<Item = Loss> {
+pub fn all() -> impl Iterator<Item = Loss> {
     names().map(|name| Loss::named("", name))
 }
 
@@ -168,7 +168,7 @@ impl Loss {
     }
 
     /// Returns how much attention the loss gets in a report.
-    pub(crate) fn weight(&self) -> Weight {
+    pub fn weight(&self) -> Weight {
         if self.is_common {
             Weight::Common
         } else if Deviation::named(self.name).is_some_and(|it| it.weight() == Weight::Major) {

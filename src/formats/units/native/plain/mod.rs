@@ -19,7 +19,7 @@
 
 mod checks;
 mod directories;
-pub(crate) mod losses;
+pub mod losses;
 mod process;
 mod returns;
 pub(crate) mod text;
@@ -28,12 +28,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use woodward_engine::spec::{Child, Order, Restart, Worker};
+use woodward_model::plan::{Plan, WorkerPlan};
+use woodward_model::tree::keys::Plain;
+use woodward_model::tree::{ExportedKey, TreeKeys};
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
 use super::{external, followers, gate, optional, timer, waits, worker};
-use crate::plan::{Plan, WorkerPlan};
-use crate::tree::keys::Plain;
-use crate::tree::{ExportedKey, TreeKeys};
 use crate::units::service::{BLOCK_DEVICES, keeps_daemon};
 use crate::units::{
     Deviates, Error, Options, Release, Rendering, Scope, Section, Unit, boot_order, escape,
@@ -48,7 +48,7 @@ const UNLIMITED_DELAY: Duration = Duration::from_secs(1);
 
 /// Renders a tree as plain units, and returns what they lose beyond the deviations of the
 /// rendering.
-pub(crate) fn render(
+pub fn render(
     plan: &Plan,
     keys: &TreeKeys,
     options: &Options,

@@ -4,11 +4,11 @@
 use std::fmt::Write as _;
 
 use woodward_engine::spec::Child;
+use woodward_model::plan::{Probe, Reload, WorkerPlan};
+use woodward_model::tree::ExportedKey;
+use woodward_model::tree::keys::{Plain, find_of_service};
 
 use super::{directories, set};
-use crate::plan::{Probe, Reload, WorkerPlan};
-use crate::tree::ExportedKey;
-use crate::tree::keys::{Plain, find_of_service};
 use crate::units::native::external;
 use crate::units::native::layout::{Node, NodeKind};
 use crate::units::{

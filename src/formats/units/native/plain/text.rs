@@ -1,9 +1,10 @@
 //! Formats a plain unit for the administrator who will maintain it.
 
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::quantities::show_size;
+
 use super::process::{STOP_MAIN_COMMENT, stops_main_process};
 use crate::units::{Line, Unit, wrapping};
-use crate::util::sort::StableSort;
-use crate::util::values::quantities::show_size;
 
 /// The beginnings of the keys, by subject. All other keys follow, which are the limits and the
 /// sandbox.

@@ -5,10 +5,11 @@
 
 use std::path::Path;
 
+use woodward_model::tree::syntax::write::Node;
+use woodward_model::tree::{self, Files, Severity};
+
 use super::super::Loaded;
 use super::ledger::KeyLedger;
-use crate::tree::syntax::write::Node;
-use crate::tree::{self, Files, Severity};
 
 /// The tree keys that a service can run without, each with the unit keys that it is converted from.
 /// `user`, `group` and the sandbox are not among them, because a service must not get more
@@ -38,7 +39,7 @@ const OPTIONAL_KEYS: &[(&str, &[&str])] = &[
 ];
 
 /// Checks a service that has a command and these keys. Fails with the reader's first error.
-pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
+pub(crate) fn check(keys: &[(&str, &str)]) -> Result<(), String> {
     let mut service = Node { id: "service".to_owned(), ..Node::default() };
     service.set("command", "[\"/bin/true\"]");
     for (key, value) in keys {
@@ -55,7 +56,7 @@ pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
 
 /// Removes the optional keys that a tree rejects, alone or beside an earlier key, and reports their
 /// lines.
-pub fn remove_rejected(
+pub(crate) fn remove_rejected(
     keys: &mut Vec<(String, String)>,
     unit: &Loaded,
     ledger: &mut KeyLedger<'_>,

@@ -14,12 +14,13 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::tree::syntax::write::list;
+use woodward_model::util::sort::CollectMap;
+
 use super::super::graph::UnitGraph;
 use super::group::{Group, in_order};
 use super::worker::ServiceImporter;
 use super::{Left, socket, timer};
-use crate::tree::syntax::write::list;
-use crate::util::sort::CollectMap;
 
 type Units = BTreeSet<usize>;
 type Relation = BTreeMap<usize, Units>;
@@ -47,7 +48,7 @@ const IGNORE_FAILURE: &str =
     "\"$@\" || echo \"$0 failed with status $?; no service requires it\" >&2";
 
 /// How systemd activates the services of one import.
-pub struct Activation<'g> {
+pub(crate) struct Activation<'g> {
     graph: &'g UnitGraph,
     members: &'g [usize],
     /// For each unit, the units that its start also starts.

@@ -6,16 +6,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use woodward_model::plan::programs;
+use woodward_model::util::values::shell_quote;
+
 use super::super::Loaded;
 use super::super::host::Host;
 use super::super::quoting::{self, Command};
 use super::manager::SEARCH_PATH;
-use crate::plan::programs;
-use crate::util::values::shell_quote;
 
 /// A unit's command line, converted for a tree.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ImportedCommand {
+pub(crate) struct ImportedCommand {
     /// The program and its arguments.
     pub argv: Vec<String>,
     /// The program and arguments as in the unit, with variables unexpanded.
@@ -29,7 +30,7 @@ pub struct ImportedCommand {
 
 /// The parts of a unit's environment that affect its command lines.
 #[derive(Clone, Debug, Default)]
-pub struct Variables {
+pub(crate) struct Variables {
     /// The variables whose values are known at import time.
     pub known: BTreeMap<String, String>,
     /// Whether a file or the manager may set further variables.
@@ -123,7 +124,7 @@ impl ImportedCommand {
 }
 
 /// Converts a command line. Fails with the reason if a specifier has no known value.
-pub fn import(
+pub(crate) fn import(
     host: &Host,
     loaded: &Loaded,
     line: &Command,
@@ -183,7 +184,7 @@ pub fn import(
 }
 
 /// Returns the signal if the command is some form of `kill -SIGNAL $MAINPID`.
-pub fn kill_signal(argv: &[String]) -> Option<String> {
+pub(crate) fn kill_signal(argv: &[String]) -> Option<String> {
     let text = match argv {
         [_, flag, script] if flag == "-c" => script.replace("$$", "$"),
         _ => argv.join(" "),
@@ -202,12 +203,12 @@ pub fn kill_signal(argv: &[String]) -> Option<String> {
         _ => return None,
     };
     let number = super::super::values::signal(name)?;
-    Some(crate::util::values::quantities::signal_name(number))
+    Some(woodward_model::util::values::quantities::signal_name(number))
 }
 
 /// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health
 /// keys.
-pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>) {
+pub(crate) fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>) {
     let keys = ready_keys(argv).unwrap_or_default();
     match argv.iter().position(|word| word == "--") {
         Some(at) if !keys.is_empty() => (&argv[at + 1..], keys),
@@ -217,7 +218,7 @@ pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>
 
 /// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated
 /// units. Returns the first command and the restart command.
-pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
+pub(crate) fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     let [shell, flag, script, ..] = argv else { return None };
     if shell != "/bin/sh" || flag != "-c" {
         return None;
@@ -230,7 +231,7 @@ pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<Str
 
 /// Removes the shell with which the units of earlier releases set variables. `Environment=` has
 /// them too.
-pub fn strip_variables(argv: &[String]) -> Vec<String> {
+pub(crate) fn strip_variables(argv: &[String]) -> Vec<String> {
     if let [shell, flag, script] = argv
         && shell == "/bin/sh"
         && flag == "-c"
@@ -290,7 +291,7 @@ fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
 
 /// Removes the `/usr/bin/env` that generated units use to look up a program in the service's
 /// `PATH`.
-pub fn strip_env_lookup(argv: &[String]) -> &[String] {
+pub(crate) fn strip_env_lookup(argv: &[String]) -> &[String] {
     match argv {
         [env, program, ..] if env == "/usr/bin/env" && !program.contains(['/', '=']) => &argv[1..],
         _ => argv,
@@ -299,7 +300,7 @@ pub fn strip_env_lookup(argv: &[String]) -> &[String] {
 
 /// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program, and
 /// for options that cannot be written as keys. Such a command is imported as it is.
-pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
+pub(crate) fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let ours = argv.first()?.rsplit('/').next() == Some("woodward") && argv.get(1)? == "ready";
     if !ours {
         return None;
@@ -307,7 +308,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
 
     let mut keys = Vec::new();
     let mut at = 2;
-    let string = crate::tree::syntax::write::string;
+    let string = woodward_model::tree::syntax::write::string;
     let number = |value: &str| value.parse::<u32>().ok().map(|number| number.to_string());
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
@@ -366,7 +367,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             let rest: Vec<String> =
                 argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
-            keys.push((key, crate::tree::syntax::write::list(strip_variables(&rest))));
+            keys.push((key, woodward_model::tree::syntax::write::list(strip_variables(&rest))));
             continue;
         }
 
@@ -385,7 +386,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Returns the directories that a generated hook creates, or `None` for any other command.
-pub fn created_directories(command: &ImportedCommand) -> Option<Vec<String>> {
+pub(crate) fn created_directories(command: &ImportedCommand) -> Option<Vec<String>> {
     if let [_, units, directories, words @ ..] = &command.argv[..]
         && units == "units"
         && directories == "directories"

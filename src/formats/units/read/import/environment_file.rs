@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use woodward_model::util::values::is_variable_name;
+
 use crate::units::Release;
-use crate::util::values::is_variable_name;
 
 type Input<'t> = Peekable<Chars<'t>>;
 
@@ -16,7 +17,7 @@ fn is_line_end(c: char) -> bool {
 
 /// Returns the variables of a file. systemd ignores every line that is not a plain assignment, even
 /// `export A=1`.
-pub fn parse(text: &str, release: Release) -> BTreeMap<String, String> {
+pub(crate) fn parse(text: &str, release: Release) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     let mut input = text.chars().peekable();
 

@@ -4,7 +4,7 @@ use super::environment_file::parse;
 use crate::units::Release;
 
 /// Checks that each variable is read back unchanged from double quotes.
-pub(crate) fn environment_file(text: &str) {
+pub fn environment_file(text: &str) {
     for release in [Release(252), Release(254)] {
         for (name, value) in parse(text, release) {
             let line = format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""));

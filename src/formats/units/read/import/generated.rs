@@ -12,31 +12,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use woodward_model::plan::ChildPath;
+use woodward_model::tree::syntax::write::{Node, string, table};
+use woodward_model::util::sort::{CollectMap, StableSort};
+use woodward_model::util::values::durations::show;
+
 use super::super::graph::UnitGraph;
 use super::group;
 use super::worker::ServiceImporter;
 use super::{Found, Imported};
-use crate::plan::ChildPath;
-use crate::tree::syntax::write::{Node, string, table};
 use crate::units::native::followers::RESTART_WITH;
 use crate::units::native::{UP, optional};
 use crate::units::readiness::{DEVICE, EXTERNAL};
-use crate::util::sort::{CollectMap, StableSort};
-use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
-pub fn path(graph: &UnitGraph, at: usize) -> Option<String> {
+pub(crate) fn path(graph: &UnitGraph, at: usize) -> Option<String> {
     graph.units[at].loaded.last("X-Woodward", "Path").map(|a| a.value.clone())
 }
 
 /// Returns whether the unit represents a supervisor.
-pub fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
+pub(crate) fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
     graph.units[at].loaded.text("Service", "RuntimeDirectory", "").starts_with("woodward-units/")
 }
 
 /// Reconstructs the tree from these units, all of which woodward generated. Also returns the units
 /// that became workers.
-pub fn import(
+pub(crate) fn import(
     graph: &UnitGraph,
     manager: &super::Manager,
     members: &[usize],

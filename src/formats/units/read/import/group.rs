@@ -16,8 +16,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::util::sort::CollectMap;
+
 use super::super::graph::UnitGraph;
-use crate::util::sort::CollectMap;
 
 /// The effects of one unit's crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -204,7 +205,7 @@ fn with_closest_strategy(
 }
 
 /// Returns the members that a strategy restarts when `at` crashes, including `at`.
-pub fn dragged(
+pub(crate) fn dragged(
     strategy: Strategy,
     at: usize,
     members: &[usize],

@@ -6,15 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::sort::StableSort;
+
 use super::super::text::Assignment;
 use super::super::{Loaded, keys};
 use super::Left;
 use crate::units::native::spelled::EDITED;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::sort::StableSort;
 
 /// The consumed keys of one unit, and what is reported about it.
-pub struct KeyLedger<'u> {
+pub(crate) struct KeyLedger<'u> {
     unit: &'u Loaded,
     consumed: BTreeSet<(String, String)>,
     /// The lines that were not carried over.
@@ -167,10 +168,10 @@ impl<'u> KeyLedger<'u> {
 }
 
 /// The reason for a value that cannot be parsed.
-pub const INVALID: &str = "the value is invalid, or a tree has no equivalent of it";
+pub(crate) const INVALID: &str = "the value is invalid, or a tree has no equivalent of it";
 
 /// Returns the reason for a line that no converter has consumed.
-pub fn no_equivalent(line: &Assignment) -> &'static str {
+pub(crate) fn no_equivalent(line: &Assignment) -> &'static str {
     match (&*line.section, &*line.key) {
         ("Install", _) => "enable woodward's own unit instead",
         (_, key) if key.starts_with("Condition") || key.starts_with("Assert") => {

@@ -4,18 +4,19 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use woodward_model::tree::syntax::write::{Node, string, table};
+use woodward_model::util::values::durations::show;
+
 use super::super::Loaded;
 use super::super::graph::UnitGraph;
 use super::super::quoting::{self, Escapes};
 use super::super::values::{self, INFINITY};
 use super::{accepted, worker};
-use crate::tree::syntax::write::{Node, string, table};
 use crate::units::escape;
-use crate::util::values::durations::show;
 
 /// The default `PATH` of a service. systemd searches it for a bare program name, whatever `PATH`
 /// the unit sets.
-pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The variables of a user manager, each with the specifier that has the same value.
 const USER_VARIABLES: [(&str, char); 5] =
@@ -26,7 +27,7 @@ type ReadFile = fn(&str) -> io::Result<Vec<u8>>;
 /// What is known about the manager that has run the units. The default is a system manager without
 /// settings.
 #[derive(Default)]
-pub(crate) struct Manager {
+pub struct Manager {
     pub is_user: bool,
     /// The `Default...=` lines of its configuration, in order.
     pub defaults: Vec<(String, String)>,

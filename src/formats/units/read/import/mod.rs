@@ -11,8 +11,8 @@ mod accepted;
 mod activation;
 mod command;
 pub(in crate::units) mod environment_file;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod generated;
 pub mod group;
 mod ledger;
@@ -26,17 +26,18 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::tree::syntax::write::{self, Node, string};
+use woodward_model::util::diagnostic::Place;
+use woodward_model::util::sort::CollectMap;
+
 use super::graph::UnitGraph;
 use super::lint::{self, Finding};
 use super::text::Assignment;
-use crate::util::diagnostic::Place;
 
-use crate::tree::syntax::write::{self, Node, string};
-use crate::util::sort::CollectMap;
 use activation::Activation;
 use group::{Group, Strategy};
 use ledger::KeyLedger;
-pub(crate) use manager::Manager;
+pub use manager::Manager;
 use worker::ServiceImporter;
 
 /// The placeholder for a command that cannot be imported. The tree is rejected until the operator
@@ -146,11 +147,7 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
 
 /// Like [`import`], but with the settings and files of a particular manager, and without lint
 /// findings.
-pub(crate) fn import_from(
-    graph: &UnitGraph,
-    manager: &Manager,
-    id: Option<&str>,
-) -> Option<Imported> {
+pub fn import_from(graph: &UnitGraph, manager: &Manager, id: Option<&str>) -> Option<Imported> {
     let (templates, members): (Vec<usize>, Vec<usize>) = services_to_import(graph)
         .into_iter()
         .partition(|at| graph.units[*at].loaded.name.is_template());

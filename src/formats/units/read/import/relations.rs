@@ -65,7 +65,7 @@ fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
 
 /// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree
 /// cannot express.
-pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut KeyLedger<'_>) {
+pub(crate) fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut KeyLedger<'_>) {
     let loaded = &graph.units[at].loaded;
     let is_generated = generated::path(graph, at).is_some();
     for key in DEPENDENCY_KEYS {
@@ -142,7 +142,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
 /// Accounts for the requested units that no converter reads: targets, the units that only support
 /// generated ones, and units that a tree cannot represent at all. Returns their comments for the
 /// tree file.
-pub fn account_for_other_units(
+pub(crate) fn account_for_other_units(
     graph: &UnitGraph,
     members: &[usize],
     converted: &[usize],

@@ -2,14 +2,15 @@
 
 use std::num::NonZeroU16;
 
+use woodward_model::tree::syntax::write::{string, table};
+
 use super::super::graph::UnitGraph;
 use super::super::values;
 use super::ledger::{KeyLedger, no_equivalent};
 use super::relations;
-use crate::tree::syntax::write::{string, table};
 
 /// One entry of `listen`, as key-value pairs.
-pub type Listen = Vec<(&'static str, String)>;
+pub(crate) type Listen = Vec<(&'static str, String)>;
 
 /// The address keys of `[Socket]`, each with the tree key for a network socket. An empty key means
 /// that trees do not support this kind.
@@ -30,7 +31,7 @@ const FILE_KEYS: &[(&str, &str)] =
 
 /// Returns a service's `listen` entries and the indices of its socket units. What is reported about
 /// those units is added to the service's `report`.
-pub fn listen(
+pub(crate) fn listen(
     graph: &UnitGraph,
     at: usize,
     members: &[usize],
@@ -53,7 +54,7 @@ pub fn listen(
 
 /// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one
 /// unit share a name.
-pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
+pub(crate) fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
         let listen =
             convert_socket_unit(graph, *socket, &mut KeyLedger::new(&graph.units[*socket].loaded));
@@ -63,7 +64,7 @@ pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
 }
 
 /// Returns the service of a socket unit, if the socket was requested or the service names it.
-pub fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
+pub(crate) fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
     let loaded = &graph.units[socket].loaded;
     if loaded.masked {
         return None;
@@ -188,7 +189,7 @@ fn address(value: &str, tree_key: &'static str) -> Option<(&'static str, String)
         "" => None,
         "stream" if value.starts_with('/') => Some(("unix", value.to_owned())),
         _ if value.parse::<u16>().is_ok() => Some((tree_key, format!("*:{value}"))),
-        _ => crate::plan::Address::parse(value).ok().map(|_| (tree_key, value.to_owned())),
+        _ => woodward_model::plan::Address::parse(value).ok().map(|_| (tree_key, value.to_owned())),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use woodward_model::tree::{self, Files};
+
 use super::super::load::Entry;
 use super::super::{SearchPath, UnitGraph};
 use super::{Imported, import};
-use crate::tree::{self, Files};
 use crate::units::Release;
 
 /// Imports units from text in which `# NAME` begins each unit. All units except templates are

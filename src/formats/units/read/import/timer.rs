@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use woodward_model::plan::schedule::Calendar;
+use woodward_model::tree::syntax::write::{list, string, table};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::durations::show;
+use woodward_model::util::values::quantities;
+
 use super::super::graph::UnitGraph;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::ledger::{KeyLedger, no_equivalent};
 use super::{Left, relations};
-use crate::plan::schedule::Calendar;
-use crate::tree::syntax::write::{list, string, table};
-use crate::util::sort::StableSort;
-use crate::util::values::durations::show;
-use crate::util::values::quantities;
 
 /// The tree keys that a scheduled job cannot have.
 const NOT_FOR_JOBS: &[&str] = &[
@@ -37,11 +38,11 @@ const TRIGGER_KEYS: &[&str] = &[
 ];
 
 /// The note for a service that has lost its only triggers, and must not run at an unintended time.
-pub const STARTS_MANUALLY: &str = "this service starts only with `woodward start`, because its timer or path trigger could not be converted";
+pub(crate) const STARTS_MANUALLY: &str = "this service starts only with `woodward start`, because its timer or path trigger could not be converted";
 
 /// The result of converting the timers of one service.
 #[derive(Default)]
-pub struct Timers {
+pub(crate) struct Timers {
     /// The value of `schedule`, if the timers have any due times that a tree can express.
     schedule: Option<String>,
     /// Whether a due time or another trigger is lost.
@@ -52,7 +53,7 @@ pub struct Timers {
 }
 
 /// Returns the service that a timer or path unit starts.
-pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
+pub(crate) fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
     let loaded = &graph.units[trigger].loaded;
     let section = match &*loaded.name.kind {
         "timer" => "Timer",
@@ -67,18 +68,18 @@ pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
 }
 
 /// Returns whether the service at `at` becomes a scheduled job.
-pub fn is_job(graph: &UnitGraph, at: usize) -> bool {
+pub(crate) fn is_job(graph: &UnitGraph, at: usize) -> bool {
     Timers::of(graph, at, &[]).schedule.is_some()
 }
 
 /// Returns whether the service at `at` has timers or path units, none of which can be converted.
-pub fn has_only_lost_triggers(graph: &UnitGraph, at: usize) -> bool {
+pub(crate) fn has_only_lost_triggers(graph: &UnitGraph, at: usize) -> bool {
     let timers = Timers::of(graph, at, &[]);
     timers.schedule.is_none() && timers.has_lost_trigger
 }
 
 /// Reports the requested timer and path units whose service is not imported.
-pub fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
+pub(crate) fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
     let is_lost = |at: &usize| {
         let unit = &graph.units[*at];
         unit.asked

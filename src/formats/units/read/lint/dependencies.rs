@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use woodward_model::util::sort::StableSort;
+
 use super::super::graph::{DEPENDENCIES, Edge, Service, UnitGraph};
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::util::sort::StableSort;
 
 const BINDS_TO_LOSES: Pitfall = Pitfall {
     name: "binds-to-loses",
@@ -87,7 +88,7 @@ const RESTARTS_ALL: Pitfall = Pitfall {
     remedy: "use Wants= in the target",
 };
 
-pub const ALL: &[&Pitfall] = &[
+pub(crate) const ALL: &[&Pitfall] = &[
     &BINDS_TO_ENDED,
     &DIRECTORY_SHARED,
     &RESTARTS_ALL,
@@ -101,7 +102,7 @@ pub const ALL: &[&Pitfall] = &[
     &STOPS_UNNEEDED,
 ];
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let own = graph.name(at);
     let edges: Vec<(&Edge, usize)> =
@@ -178,7 +179,7 @@ fn runtime_directories(graph: &UnitGraph, at: usize) -> Vec<(Assignment, String)
 }
 
 /// Maps each runtime directory to the units that use it, in graph order.
-pub fn units_by_runtime_directory(graph: &UnitGraph) -> BTreeMap<String, Vec<usize>> {
+pub(crate) fn units_by_runtime_directory(graph: &UnitGraph) -> BTreeMap<String, Vec<usize>> {
     let mut found: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for at in 0..graph.units.len() {
         for (_, name) in runtime_directories(graph, at) {
@@ -296,7 +297,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         let message = format!(
             "after {starts} crashes of {}{many} within {}, the dependent unit {} reaches its own start limit and stays down",
             graph.name(*to),
-            crate::util::values::durations::show(interval),
+            woodward_model::util::values::durations::show(interval),
             graph.name(at)
         );
         findings.report(&LIMIT_USED_BY_DEPENDENCY, at, graph.at(edge, message));

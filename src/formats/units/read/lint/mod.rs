@@ -17,10 +17,11 @@ pub mod verifier;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use woodward_model::util::diagnostic::{Diagnostic, Severity};
+use woodward_model::util::sort::StableSort;
+
 use super::graph::{Unit, UnitGraph};
 use super::text::Assignment;
-use crate::util::diagnostic::{Diagnostic, Severity};
-use crate::util::sort::StableSort;
 
 /// The severity of a pitfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +44,7 @@ pub struct Pitfall {
     /// A general description of the effect.
     pub means: &'static str,
     /// The default hint, or empty if there is none.
-    pub remedy: &'static str,
+    pub(crate) remedy: &'static str,
 }
 
 /// An occurrence of a pitfall in a unit.

@@ -48,7 +48,7 @@ const NETWORK_NOT_PULLED: Pitfall = Pitfall {
     remedy: "add Wants=network-online.target",
 };
 
-pub const ALL: &[&Pitfall] = &[
+pub(crate) const ALL: &[&Pitfall] = &[
     &ORDER_MISSING,
     &WANTS_UNORDERED,
     &AFTER_HOLE,
@@ -57,7 +57,7 @@ pub const ALL: &[&Pitfall] = &[
     &NETWORK_NOT_PULLED,
 ];
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     check_missing_order(findings, at);
     check_after_gap(findings, at);
     check_part_of_gap(findings, at);
@@ -243,7 +243,7 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
 }
 
 /// Reports each ordering cycle at its first requested unit.
-pub fn check_cycles(findings: &mut Findings<'_>) {
+pub(crate) fn check_cycles(findings: &mut Findings<'_>) {
     let graph = findings.graph;
     for mut cycle in graph.circles() {
         let Some(start) = cycle.iter().position(|at| graph.units[*at].asked) else { continue };

@@ -1,13 +1,14 @@
 //! Pitfalls in parsing: lines, keys, values and dependencies that systemd ignores or misreads.
 
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::values::nearest;
+
 use super::super::super::release::Release;
 use super::super::graph::{DEPENDENCIES, RESTARTS, TYPES};
 use super::super::keys::{self, Wrong};
 use super::super::text::Assignment;
 use super::super::values;
 use super::{Findings, Level, Pitfall};
-use crate::util::diagnostic::Severity;
-use crate::util::values::nearest;
 
 const UNREADABLE: Pitfall = Pitfall {
     name: "unreadable",
@@ -55,7 +56,7 @@ const MISSING_UNIT: Pitfall = Pitfall {
     remedy: "use Wants= if the unit may be missing",
 };
 
-pub const ALL: &[&Pitfall] = &[
+pub(crate) const ALL: &[&Pitfall] = &[
     &UNREADABLE,
     &UNKNOWN_KEY,
     &WRONG_SECTION,
@@ -65,7 +66,7 @@ pub const ALL: &[&Pitfall] = &[
     &MISSING_UNIT,
 ];
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
     for diagnostic in loaded.diagnostics.iter().cloned().chain(loaded.problems()) {
         findings.report(&UNREADABLE, at, diagnostic);

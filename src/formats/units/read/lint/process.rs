@@ -1,13 +1,14 @@
 //! Pitfalls in process handling: when a service counts as started, which processes are killed, and
 //! how command lines are expanded.
 
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::values::is_variable_name;
+
 use super::super::graph::Service;
 use super::super::quoting::{self, Command, Dollar, Word};
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::util::diagnostic::Severity;
-use crate::util::values::is_variable_name;
 
 const STOP_ZERO: Pitfall = Pitfall {
     name: "stop-timeout-zero",
@@ -121,7 +122,7 @@ const PERCENT: Pitfall = Pitfall {
     remedy: "write %% for a literal percent sign",
 };
 
-pub const ALL: &[&Pitfall] = &[
+pub(crate) const ALL: &[&Pitfall] = &[
     &STOP_ZERO,
     &STOP_INFINITY,
     &KILL_PROCESS,
@@ -140,7 +141,7 @@ pub const ALL: &[&Pitfall] = &[
     &PERCENT,
 ];
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     for assignment in &loaded.assignments {
@@ -504,6 +505,6 @@ fn warning_at_word(
     a: &Assignment,
     word: &Word,
     message: String,
-) -> crate::util::diagnostic::Diagnostic {
+) -> woodward_model::util::diagnostic::Diagnostic {
     a.at_value(Severity::Warning, word.range.clone(), message)
 }

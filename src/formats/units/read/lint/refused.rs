@@ -1,11 +1,12 @@
 //! Finds units that systemd loads but refuses to start.
 
+use woodward_model::util::diagnostic::Severity;
+
 use super::super::Loaded;
 use super::super::specifiers::unescape;
 use super::super::text::Assignment;
 use super::super::values;
 use super::{Findings, Level, Pitfall};
-use crate::util::diagnostic::Severity;
 
 const REFUSED: Pitfall = Pitfall {
     name: "refused",
@@ -14,9 +15,9 @@ const REFUSED: Pitfall = Pitfall {
     remedy: "",
 };
 
-pub const ALL: &[&Pitfall] = &[&REFUSED];
+pub(crate) const ALL: &[&Pitfall] = &[&REFUSED];
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     if unit.loaded.files.is_empty() || unit.loaded.refused {
         return;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use woodward_model::util::values::durations::show;
+
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::util::values::durations::show;
 
 const LIMIT_AT_ONCE: Pitfall = Pitfall {
     name: "limit-at-once",
@@ -82,7 +83,7 @@ const OLD_LIMIT: Pitfall = Pitfall {
     remedy: "set StartLimitIntervalSec= and StartLimitBurst= in [Unit] instead",
 };
 
-pub const ALL: &[&Pitfall] = &[
+pub(crate) const ALL: &[&Pitfall] = &[
     &LIMIT_AT_ONCE,
     &RESTART_STORM,
     &LIMIT_NEVER,
@@ -99,7 +100,7 @@ pub const ALL: &[&Pitfall] = &[
 /// Faults shorter than this are common, for example while a host boots or a name server restarts.
 const BRIEF_FAULT: Duration = Duration::from_secs(2);
 
-pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+pub(crate) fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     check_triggered_once(findings, at);
     let Some(service) = &graph.units[at].service else { return };

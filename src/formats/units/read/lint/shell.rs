@@ -1,10 +1,11 @@
 //! Finds shell syntax in command lines. systemd does not use a shell, so the program receives such
 //! syntax as arguments.
 
+use woodward_model::util::diagnostic::Severity;
+
 use super::super::quoting::{Command, Word};
 use super::super::text::Assignment;
 use super::{Findings, Level, Pitfall};
-use crate::util::diagnostic::Severity;
 
 const SHELL_SYNTAX: Pitfall = Pitfall {
     name: "shell-syntax",
@@ -14,7 +15,7 @@ const SHELL_SYNTAX: Pitfall = Pitfall {
     remedy: "wrap the whole line in /bin/sh -c '...'",
 };
 
-pub const ALL: &[&Pitfall] = &[&SHELL_SYNTAX];
+pub(crate) const ALL: &[&Pitfall] = &[&SHELL_SYNTAX];
 
 /// Programs that take file names and do not expand patterns themselves.
 const TAKES_FILES: &[&str] =
@@ -26,7 +27,12 @@ const BUILTINS: &[&str] = &[
 ];
 
 /// Checks the words of a command line that does not run a shell script.
-pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
+pub(crate) fn check_command(
+    findings: &mut Findings<'_>,
+    at: usize,
+    a: &Assignment,
+    command: &Command,
+) {
     let Some(program) = command.argv.first() else { return };
     let mut report = |word: &Word, message: String, hint: &str| {
         let mut diagnostic = a.at_value(Severity::Warning, word.range.clone(), message);

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
+use woodward_model::util::diagnostic::{Diagnostic, Place, Severity};
+
 use super::super::UnitGraph;
 use super::{Finding, Level, Pitfall};
-use crate::util::diagnostic::{Diagnostic, Place, Severity};
 
 const REFUSES: Pitfall = Pitfall {
     name: "verifier",
@@ -34,7 +35,7 @@ const NO_PROGRAM_HERE: Pitfall = Pitfall {
 };
 
 /// The pitfalls that come from `systemd-analyze verify`.
-pub const ALL: &[&Pitfall] = &[&REFUSES, &WARNS, &NO_PROGRAM, &NO_PROGRAM_HERE];
+pub(crate) const ALL: &[&Pitfall] = &[&REFUSES, &WARNS, &NO_PROGRAM, &NO_PROGRAM_HERE];
 
 /// A line of the verifier's output, in the format of `SYSTEMD_LOG_TARGET=console-prefixed`.
 struct Line<'t> {

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use woodward_model::plan::resources::{Controller, Home};
+use woodward_model::util::mounts;
+
 use super::{AFTER_KILL, GENERATION_MARK, Group, LEAF, directory_of};
 use crate::os::procfs;
-use crate::plan::resources::{Controller, Home};
-use crate::util::mounts;
 
 /// The cgroup in which systemd runs the control commands of a unit with delegation.
 const SYSTEMD_CONTROL: &str = ".control";
@@ -40,7 +41,7 @@ pub fn lent() -> Option<String> {
 /// Returns whether a container runtime would fail to enable a controller of cgroup v2 for the
 /// delegated cgroup `name`, because a cgroup above it contains processes. woodward leaves its own
 /// cgroup only to enforce a limit.
-pub(crate) fn is_controller_blocked(name: &str, controller: Controller) -> bool {
+pub fn is_controller_blocked(name: &str, controller: Controller) -> bool {
     let Some(dir) = directory_of(name) else { return false };
     if *controller.home() != Home::V2 {
         return false;

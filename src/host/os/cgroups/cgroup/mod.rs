@@ -20,6 +20,10 @@
 //! Any writable v2 hierarchy works, with or without controllers, including `/sys/fs/cgroup/unified`
 //! on hybrid hosts. Without one, [`crate::os::process::process_tree`] falls back to sessions and
 //! the subreaper.
+//!
+//! `cpu.stat` is read while many cgroups are removed. For each removal, Linux otherwise walks all
+//! cgroups whose CPU time has not been read, which more than doubles the time to stop 10 000
+//! services.
 
 #[cfg(feature = "full")]
 pub(in crate::os) mod delegation;
@@ -36,15 +40,15 @@ use std::time::Duration;
 
 use nix::sys::stat::fstat;
 use tokio::io::{Interest, unix::AsyncFd};
+use woodward_model::plan::resources::without_leaf;
+use woodward_model::util::atomic_file::create_public_directory;
+use woodward_model::util::mounts;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::cgroup_cache::CachedCgroup;
 use crate::os::procfs;
 use crate::os::stage::is_warden;
-use crate::plan::resources::without_leaf;
-use crate::util::atomic_file::create_public_directory;
-use crate::util::mounts;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
 const LEAF: &str = "aside";

@@ -3,7 +3,7 @@
 use super::{Notice, parse};
 
 /// Checks that each line stands alone, and that no value is out of range.
-pub(crate) fn message(text: &str) {
+pub fn message(text: &str) {
     let notices = parse(text);
     assert_eq!(notices, text.split_inclusive('\n').flat_map(parse).collect::<Vec<_>>());
     for notice in notices {

@@ -7,8 +7,8 @@
 //! Messages from a sender that belongs to no running generation are counted and reported, and
 //! otherwise ignored.
 
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzz;
 mod message;
 mod names;
 
@@ -24,17 +24,17 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::task::AbortHandle;
+use woodward_model::plan::WorkerPlan;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use crate::os::{Os, procfs};
-use crate::plan::WorkerPlan;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 use message::Message;
 use names::NotifyAddresses;
-pub(crate) use names::remove_public_files;
+pub use names::remove_public_files;
 
 /// The name of the socket in the run state directory of an embedded tree.
-pub(crate) const FILE: &str = "notify";
+pub const FILE: &str = "notify";
 
 /// A handle to the server. It is cheap to clone, and the server stops when the last clone is
 /// dropped.
@@ -126,7 +126,7 @@ impl NotifyServer {
     ///
     /// If `is_confined` is set, no socket is created in root's default directory.
     /// `on_unauthorized` is called for each message that is ignored.
-    pub(crate) fn open(
+    pub fn open(
         os: &Os,
         file: &Path,
         is_confined: bool,
@@ -169,7 +169,7 @@ impl NotifyServer {
 
     /// Returns a function that restores the socket files if they have been deleted. It does not
     /// keep the server alive.
-    pub(crate) fn restorer(&self) -> impl Fn() + Send + 'static {
+    pub fn restorer(&self) -> impl Fn() + Send + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || {
             if let Some(shared) = shared.upgrade()
@@ -194,7 +194,7 @@ impl NotifyServer {
 
     /// Also reports whether the generation that is being listened to is busy. `on_busy` must not
     /// call the server.
-    pub(crate) fn listen_for_busy(&self, path: &str, on_busy: impl Fn(bool) + Send + 'static) {
+    pub fn listen_for_busy(&self, path: &str, on_busy: impl Fn(bool) + Send + 'static) {
         if let Some(subscriber) = self.shared.subscribers.lock().get_mut(path) {
             subscriber.on_busy = Some(Box::new(on_busy));
         }

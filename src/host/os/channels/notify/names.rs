@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::unistd::geteuid;
+use woodward_model::plan::WorkerPlan;
+use woodward_model::util::atomic_file::remove_unsynced;
 
 use crate::os::Os;
-use crate::plan::WorkerPlan;
-use crate::util::atomic_file::remove_unsynced;
 
 /// The public socket directory for root.
 const SYSTEM_DIR: &str = "/run/woodward";
@@ -189,7 +189,7 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
         return None;
     }
     // Errors are ignored. If the directory is missing, the next check fails.
-    let _ = crate::util::atomic_file::create_public_directory(dir);
+    let _ = woodward_model::util::atomic_file::create_public_directory(dir);
     if !is_owned_and_public(dir) {
         return None;
     }
@@ -223,7 +223,7 @@ fn public_link_of(file: &Path) -> Option<PathBuf> {
 }
 
 /// Removes the public names of the socket `file`, whose server has been killed.
-pub(crate) fn remove_public_files(file: &Path) {
+pub fn remove_public_files(file: &Path) {
     let inode =
         |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let link = public_link_of(file).filter(|link| inode(link) == inode(file));

@@ -30,16 +30,17 @@ use woodward_engine::Time;
 use woodward_engine::cluster::Term;
 use woodward_keeper::wire::lease::GROUPS;
 use woodward_keeper::wire::{MESSAGE, NAME, Order};
+use woodward_model::util::task::spawn;
 
 use crate::os::Os;
 use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree;
-use crate::util::task::spawn;
-pub use error::LeaseError;
+pub(crate) use error::LeaseError;
+pub use renewal::Renewal;
 use renewal::encode_renewals;
-pub use renewal::{Place, Renewal, Unit};
+pub(crate) use renewal::{Place, Unit};
 pub(in crate::os) use tracker::LeaseTracker;
 use tracker::{BoundGroup, await_confirmation};
 

@@ -8,10 +8,10 @@ use woodward_keeper::wire::lease as renewals;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
-    pub protocol: i32,
+    pub(crate) protocol: i32,
     /// The message to send for each new deadline, with the remaining time written into its
     /// `places`.
-    pub renew: Vec<u8>,
+    pub(crate) renew: Vec<u8>,
     /// The lifetime fields in `renew`.
     pub places: Vec<Place>,
     /// The message to send when the lease expires, even if some lifetime is left. Its result is

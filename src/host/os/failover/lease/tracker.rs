@@ -13,6 +13,9 @@ use tokio::time::Instant;
 use woodward_engine::Time;
 use woodward_engine::cluster::Term;
 use woodward_keeper::wire::lease::{self as renewals, Standing};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
 
 use super::watchdog::Watchdog;
 use super::{Held, LeaseEvent, Means, Refusal};
@@ -20,9 +23,6 @@ use crate::os::cgroups::cgroup::Cgroups;
 use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::process::process_tree;
-use crate::plan::ChildPath;
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it
 /// blames the keeper.

@@ -36,7 +36,7 @@ impl Lease {
 
     /// Sets the watchdog's timeout for the next time the device is opened.
     #[cfg(feature = "full")]
-    pub(crate) fn set_watchdog_timeout(&self, timeout: Duration) {
+    pub fn set_watchdog_timeout(&self, timeout: Duration) {
         if let Some(watchdog) = &mut self.tracker().lock().watchdog {
             watchdog.timeout = timeout;
         }
@@ -44,7 +44,7 @@ impl Lease {
 
     /// Returns whether the keeper has the watchdog device open. Its timeout cannot be changed then.
     #[cfg(feature = "full")]
-    pub(crate) fn feeds_watchdog(&self) -> bool {
+    pub fn feeds_watchdog(&self) -> bool {
         self.tracker().lock().status.means & renewals::WATCHDOG != 0
     }
 

@@ -26,9 +26,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use woodward_model::plan::failover::Address;
+
 use super::message::{CREATE, DUMP, Message, NetlinkSocket, REPLACE, attributes};
 use super::{NetError, Renewal, Unit, with_lifetime};
-use crate::plan::failover::Address;
 
 const RTM_GETLINK: u16 = 18;
 const RTM_SETLINK: u16 = 19;
@@ -95,7 +96,7 @@ impl AssignedAddress {
 }
 
 /// The state of one virtual address on this host.
-pub(crate) struct AddressState {
+pub struct AddressState {
     /// The message with which the keeper renews the address, or `None` if the address is not on
     /// its device.
     pub renewal: Option<Renewal>,
@@ -106,7 +107,7 @@ pub(crate) struct AddressState {
 }
 
 /// A snapshot of the host's addresses, so that checking many virtual addresses costs one dump.
-pub(crate) struct AddressSnapshot {
+pub struct AddressSnapshot {
     kernel: NetlinkSocket,
     assigned: Vec<AssignedAddress>,
     devices: HashMap<String, Option<u32>>,
@@ -141,20 +142,20 @@ impl AddressSnapshot {
 }
 
 /// Checks that an address can be added.
-pub(crate) fn check(address: &Address) -> Result<(), NetError> {
+pub fn check(address: &Address) -> Result<(), NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     resolve(&kernel, address).map(|_| ())
 }
 
 /// Returns whether a device exists, is up and has a carrier.
-pub(crate) fn has_link(device: &str) -> io::Result<bool> {
+pub fn has_link(device: &str) -> io::Result<bool> {
     const USABLE: u32 = (libc::IFF_UP | libc::IFF_RUNNING) as u32;
     let device = device_by_name(&NetlinkSocket::route()?, device)?;
     Ok(device.is_some_and(|device| device.flags & USABLE == USABLE))
 }
 
 /// Adds an address with the lifetime `left`, or sets that lifetime if the address is already there.
-pub(crate) fn add(address: &Address, left: Duration) -> Result<(), NetError> {
+pub fn add(address: &Address, left: Duration) -> Result<(), NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     let (device, flags) = resolve(&kernel, address)?;
     let message = with_lifetime(&build_renewal(address, device.index, flags), left);
@@ -163,14 +164,14 @@ pub(crate) fn add(address: &Address, left: Duration) -> Result<(), NetError> {
 }
 
 /// Returns the messages that renew and remove an address.
-pub(crate) fn renewal(address: &Address) -> Result<Renewal, NetError> {
+pub fn renewal(address: &Address) -> Result<Renewal, NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     let (device, flags) = resolve(&kernel, address)?;
     Ok(build_renewal(address, device.index, flags))
 }
 
 /// Removes the address if it is ours. All other addresses stay.
-pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
+pub fn remove(address: &Address) -> Result<(), NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     let held = list(&kernel).map_err(NetError::Unknown)?;
     for assigned in held.iter().filter(|assigned| assigned.ip == address.ip && assigned.ours) {

@@ -6,8 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
+use woodward_model::plan::failover::Address;
+
 use super::address::{self, Device};
-use crate::plan::failover::Address;
 
 /// The delay before each announcement. Linux ignores a second change within one second
 /// (`locktime`), and switches may still be learning. Three quick announcements and a later one

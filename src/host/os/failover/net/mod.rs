@@ -36,7 +36,7 @@
 //! All calls are short and may be made on any thread. They block only if something else holds the
 //! kernel's locks, such as a driver reset or the loading of a very large ruleset.
 
-pub(crate) mod address;
+pub mod address;
 mod announce;
 mod gate;
 mod message;
@@ -46,9 +46,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_model::plan::failover::Address;
+
 use super::lease::{Place, Renewal, Unit};
 use crate::os::cgroups::cgroup;
-use crate::plan::failover::Address;
 
 /// Returns a renewal's message with the lifetime `left` filled in. Unlike the keeper, this rounds
 /// each lifetime up to at least one unit.
@@ -212,7 +213,7 @@ impl Net {
 
 impl Presence {
     /// The presence of a group that has neither a gate nor addresses.
-    pub(crate) const NONE: Presence = Presence { gate: None, addresses: Vec::new() };
+    pub const NONE: Presence = Presence { gate: None, addresses: Vec::new() };
 
     /// Checks that the addresses can be added: their interfaces exist and are up, and they are not
     /// already in use on this host.
@@ -227,7 +228,7 @@ impl Presence {
 
     /// Puts a group that is already running behind the gate. The gate is opened first, so that no
     /// packet is dropped.
-    pub(crate) fn admit_open(&self, left: Duration) -> Result<(), NetError> {
+    pub fn admit_open(&self, left: Duration) -> Result<(), NetError> {
         if let Some((gate, member)) = &self.gate {
             gate.open(member, left)?;
         }
@@ -235,18 +236,18 @@ impl Presence {
     }
 
     /// Removes from the gate whatever `next`, the group's new presence, does not have.
-    pub(crate) fn dismiss_except(&self, next: &Presence) -> Result<(), NetError> {
+    pub fn dismiss_except(&self, next: &Presence) -> Result<(), NetError> {
         match (&self.gate, &next.gate) {
             (Some((gate, member)), Some((_, next))) => gate.dismiss(&member.without(next)),
             _ => self.dismiss(),
         }
     }
 
-    pub(crate) fn has_gate(&self) -> bool {
+    pub fn has_gate(&self) -> bool {
         self.gate.is_some()
     }
 
-    pub(crate) fn addresses(&self) -> &[Address] {
+    pub fn addresses(&self) -> &[Address] {
         &self.addresses
     }
 

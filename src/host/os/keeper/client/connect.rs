@@ -10,6 +10,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc};
 use woodward_keeper::drain::Turn;
 use woodward_keeper::wire::{self, Order, Records, Report};
+use woodward_model::plan::ChildPath;
+use woodward_model::util::task::spawn;
 
 use super::Client;
 use super::reader::serve;
@@ -21,8 +23,6 @@ use crate::os::keeper::hosted;
 use crate::os::keeper::slots::{Slot, SlotState, Table};
 use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
 use crate::os::{Found, Role};
-use crate::plan::ChildPath;
-use crate::util::task::spawn;
 
 /// The state that the keeper sends to a new daemon.
 struct Snapshot {

@@ -12,7 +12,7 @@ use crate::os::{Os, procfs};
 
 /// The processes that a command has left behind.
 #[derive(Debug)]
-pub(crate) struct Leftovers(Members);
+pub struct Leftovers(Members);
 
 #[derive(Debug)]
 enum Members {
@@ -27,7 +27,7 @@ enum Members {
 /// The children of a subreaper before a command starts. Without a cgroup, the command's leftovers
 /// are the children that the subreaper gains. Nothing else identifies them, because a mail program
 /// starts a new session and clears its environment.
-pub(crate) struct ChildrenBefore {
+pub struct ChildrenBefore {
     reaper: i32,
     pids: HashSet<i32>,
 }
@@ -43,12 +43,12 @@ impl ChildrenBefore {
     }
 
     /// Lists the children of this process. It gains orphans only if it is a subreaper.
-    pub(crate) fn of_this_process() -> ChildrenBefore {
+    pub fn of_this_process() -> ChildrenBefore {
         ChildrenBefore::of(getpid().as_raw())
     }
 
     /// Returns the leftovers of a command that has exited since.
-    pub(crate) fn leftovers(self) -> Leftovers {
+    pub fn leftovers(self) -> Leftovers {
         let gained =
             procfs::of(self.reaper).children().into_iter().filter(|pid| !self.pids.contains(pid));
         let shared = ids_of(self.reaper);
@@ -60,7 +60,7 @@ impl ChildrenBefore {
 
 impl Leftovers {
     /// Returns whether all of them have exited, and reaps those that are children of this process.
-    pub(crate) fn are_gone(&self) -> bool {
+    pub fn are_gone(&self) -> bool {
         let (reaper, ids) = match &self.0 {
             Members::Cgroup(group) => return group.is_empty(),
             Members::Orphans { reaper, ids } => (*reaper, ids),
@@ -87,12 +87,12 @@ impl Leftovers {
 
 impl Os {
     /// Lists the keeper's children for [`Os::leftovers`], unless cgroups make that unnecessary.
-    pub(crate) fn children_before(&self) -> Option<ChildrenBefore> {
+    pub fn children_before(&self) -> Option<ChildrenBefore> {
         self.client.cgroups.is_none().then(|| ChildrenBefore::of(self.keeper()))
     }
 
     /// Returns the processes that a generation with the kill mode `process` has left behind.
-    pub(crate) fn leftovers(
+    pub fn leftovers(
         &self,
         path: &str,
         generation: u64,

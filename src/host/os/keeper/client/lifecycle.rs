@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
+use woodward_model::plan::KillMode;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::{Client, LocalEvent, ProcessSet};
 use crate::os::keeper::slots::{
@@ -14,9 +17,6 @@ use crate::os::keeper::slots::{
 use crate::os::process::{process_tree, program};
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
-use crate::plan::KillMode;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The state of a start whose process was killed before its first instruction.
 const KILLED_ON_ENTRY: State =

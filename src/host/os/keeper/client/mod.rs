@@ -29,6 +29,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc};
 use woodward_keeper::drain::Turn;
 use woodward_keeper::wire::{self, Order};
+use woodward_model::util::sync::Locked;
 
 use super::slots::{SlotState, Table};
 use super::socket::Descriptor;
@@ -40,7 +41,6 @@ use crate::os::failover::lease;
 use crate::os::process::process_tree::{self, ProcessTree};
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
-use crate::util::sync::Locked;
 
 pub(in crate::os) struct Client {
     pub channel: Arc<AsyncFd<OwnedFd>>,

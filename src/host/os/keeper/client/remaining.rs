@@ -6,7 +6,7 @@ use crate::os::process::process_tree;
 
 /// What is left of a generation after its main process has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remaining {
+pub enum Remaining {
     Nothing,
     /// Only processes that have left the process group, such as an agent or a mail delivery.
     Detached,
@@ -16,7 +16,7 @@ pub(crate) enum Remaining {
 
 impl Os {
     /// Returns what is left of a generation, apart from its probes, hooks and `exec` commands.
-    pub(crate) fn remaining(&self, path: &std::sync::Arc<str>, generation: u64) -> Remaining {
+    pub fn remaining(&self, path: &std::sync::Arc<str>, generation: u64) -> Remaining {
         let table = self.client.lock();
         let Some(child) = table.children.get(path).filter(|it| it.generation == generation) else {
             return Remaining::Nothing;
@@ -46,7 +46,7 @@ impl Os {
 
 impl Remaining {
     /// Describes a member of the process group, as in `gzip, pid 4711`.
-    pub(crate) fn describe(self) -> Option<String> {
+    pub fn describe(self) -> Option<String> {
         let Remaining::Group(member) = self else { return None };
         process_tree::describe(vec![member?])
     }

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
+use woodward_model::plan::KillMode;
+
 use crate::os::Os;
-use crate::plan::KillMode;
 
 impl Os {
     /// Sets whether the exit of the main process, [`Os::kill`] and [`Os::clear`] leave the other
     /// processes running.
-    pub(crate) fn set_sparing(&self, path: &str, generation: u64, spares: bool) {
+    pub fn set_sparing(&self, path: &str, generation: u64, spares: bool) {
         let mut table = self.client.lock();
         if let Some(child) =
             table.children.get_mut(path).filter(|child| child.generation == generation)
@@ -20,7 +21,7 @@ impl Os {
     }
 
     /// Waits until no process of a generation is left. Those that remain after `grace` get SIGTERM.
-    pub(crate) async fn await_leftovers(&self, path: &str, generation: u64, grace: Duration) {
+    pub async fn await_leftovers(&self, path: &str, generation: u64, grace: Duration) {
         let processes = || {
             let table = self.client.lock();
             let child = table.children.get(path).filter(|child| child.generation == generation)?;

@@ -11,6 +11,10 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
+
 use super::WINDOWS;
 use super::timeline::quiet::{Stored, StoredStates};
 use super::timeline::{TimelineBuilder, Timelines};
@@ -22,9 +26,6 @@ use crate::record::events::steady::steady;
 use crate::record::events::{history, other_histories};
 use crate::record::state::last_rows::LastRows;
 use crate::record::{Record, TIMEOUT};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 
 /// The timelines up to a position in the history.
 pub(in crate::record) struct Cache {
@@ -46,7 +47,7 @@ impl std::fmt::Debug for Cache {
 
 /// Returns the timelines of a running daemon, and their end. They may lack the time before `since`.
 /// Returns `None` if the history is empty or unreadable, or lacks a change of the clock.
-pub(crate) async fn timelines(
+pub async fn timelines(
     record: &Record,
     trees: Vec<String>,
     rows: Arc<Option<LastRows>>,

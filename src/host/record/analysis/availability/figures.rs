@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use woodward_model::util::sort::StableSort;
+
 use super::timeline::{Cause, Condition, Span};
 use super::{Figures, GOALS, Share};
-use crate::util::sort::StableSort;
 
 /// Sums the spans between `since` and `until`.
 pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {

@@ -21,19 +21,19 @@
 //! supervisors, because no service is missing between two runs.
 
 #[cfg(feature = "full")]
-pub(crate) mod cache;
+pub mod cache;
 mod figures;
 #[cfg(feature = "full")]
-pub(crate) mod strips;
+pub mod strips;
 #[cfg(test)]
 mod tests;
-pub(crate) mod timeline;
+pub mod timeline;
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 use crate::record::events::fact::FactLine;
 use crate::record::format::{in_tree_order, is_within};
 use timeline::{Span, Timelines};
@@ -76,9 +76,9 @@ pub struct Figures {
     /// The path of the child.
     pub path: String,
     /// Whether the path is a supervisor.
-    pub supervisor: bool,
+    pub(crate) supervisor: bool,
     /// The milliseconds spent up or completed.
-    pub up_ms: u64,
+    pub(crate) up_ms: u64,
     /// The milliseconds spent down because of a fault.
     pub down_ms: u64,
     /// The milliseconds of planned downtime.
@@ -99,22 +99,22 @@ pub struct Figures {
     /// services.
     pub planned: Vec<Share>,
     /// The targets that were met over the last day, week and month.
-    pub goals: Vec<Goal>,
+    pub(crate) goals: Vec<Goal>,
 }
 
 /// A period during which one path was in one availability state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stretch {
     /// The start, in milliseconds since 1970 (UTC).
-    pub from: u64,
+    pub(crate) from: u64,
     /// The end (exclusive).
-    pub until: u64,
+    pub(crate) until: u64,
     /// One of `up`, `down`, `planned`, `unknown` and `absent`.
-    pub condition: String,
+    pub(crate) condition: String,
     /// The path at which the downtime originated. It is empty if the cause is outside the tree.
-    pub path: String,
+    pub(crate) path: String,
     /// The cause, in one clause.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// One cause of downtime and its total effect.
@@ -132,7 +132,7 @@ pub struct Share {
 
 /// The availability over one window, and the target that it meets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Goal {
+pub(crate) struct Goal {
     /// One of `day`, `week` and `month`.
     pub window: String,
     /// The milliseconds of the window that the history covers.
@@ -147,7 +147,7 @@ pub struct Goal {
 }
 
 /// A query with the events to answer it from, oldest first, and whether a daemon is running.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy)]
 pub struct Replay<'a> {
     pub facts: &'a [FactLine],
@@ -157,13 +157,13 @@ pub struct Replay<'a> {
     pub live: bool,
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 pub fn availability(&Replay { facts, path, since, now, live }: &Replay<'_>) -> Availability {
     availability_in(&timeline::build(facts, None, now, live), &Asked { path, since, now })
 }
 
 /// Like [`availability`], but uses timelines instead of the query's events.
-pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
+pub fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
     let begin = lines.begin;
     let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
     let mut rows = Vec::new();
@@ -192,7 +192,7 @@ pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availabil
 }
 
 /// Like [`stretches`], but uses timelines instead of the query's events.
-pub(crate) fn stretches_in(lines: &Timelines, asked: &Asked<'_>) -> Vec<Stretch> {
+pub fn stretches_in(lines: &Timelines, asked: &Asked<'_>) -> Vec<Stretch> {
     let since = asked.since.unwrap_or(0);
     let spans = timeline_for(lines, asked.path);
     let counted = spans.iter().filter(|span| span.until > since && span.until > span.from);

@@ -17,7 +17,7 @@ const DAY: u64 = 86_400_000;
 
 /// The availability of one path over a period.
 #[derive(Debug, Serialize)]
-pub(crate) struct Strip {
+pub struct Strip {
     path: String,
     /// One letter per slot, oldest first, for the worst state within that slot.
     slots: String,
@@ -26,7 +26,7 @@ pub(crate) struct Strip {
 }
 
 /// Returns the strips of the queried path and of everything below it.
-pub(crate) fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
+pub fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
     let since = asked.since.unwrap_or(asked.now.saturating_sub(DAY)).min(asked.now);
     let strip = |path: &str| {
         let spans = timeline_for(timelines, path);

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::sort::StableSort;
 
 use super::Condition::{self, Degraded, Failed, Healthy, Stopped};
 use super::ProblemKind;
@@ -18,12 +19,11 @@ use super::rules::{
 use crate::record::format::parent;
 use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
-use crate::util::sort::StableSort;
 
 /// How long a wanted child may be down before that is a problem.
-pub(crate) const PROBLEM_AFTER: Duration = Duration::from_secs(60);
+pub const PROBLEM_AFTER: Duration = Duration::from_secs(60);
 /// How long it may be down before the problem is critical.
-pub(crate) const CRITICAL_AFTER: Duration = Duration::from_secs(300);
+pub const CRITICAL_AFTER: Duration = Duration::from_secs(300);
 /// Outages that begin within this time of each other become problems, and become critical,
 /// together. Health checks are staggered, so they do not find a common cause at once.
 const TOGETHER: Duration = Duration::from_secs(15);
@@ -33,7 +33,7 @@ const RUN_IS_RARE: Duration = Duration::from_secs(3600);
 /// Something that is wrong with one row, or with the host if the path is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RowFault {
+pub struct RowFault {
     pub path: String,
     pub kind: ProblemKind,
     /// Whether it is critical: the child has failed or keeps failing, or has been down for
@@ -75,7 +75,7 @@ pub(crate) struct RowFault {
 
 /// Whether a fault is enough for a problem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Certainty {
+pub enum Certainty {
     /// It is a single missed check, which is not enough however long the next check takes, or a
     /// stopped sibling that is on its way up.
     Tentative,
@@ -87,7 +87,7 @@ pub(crate) enum Certainty {
 }
 
 impl RowFault {
-    pub(crate) fn new(path: &str, kind: ProblemKind, is_failure: bool, cause: String) -> RowFault {
+    pub fn new(path: &str, kind: ProblemKind, is_failure: bool, cause: String) -> RowFault {
         RowFault {
             path: path.to_owned(),
             kind,
@@ -99,7 +99,7 @@ impl RowFault {
     }
 
     /// Returns the fault of a tree whose woodward has died or does not answer.
-    pub(crate) fn unsupervised(tree: &str) -> RowFault {
+    pub fn unsupervised(tree: &str) -> RowFault {
         let cause =
             "Its woodward has died or does not answer, so nothing supervises it.".to_owned();
 

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use woodward_engine::{Exit, Time};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
@@ -17,7 +18,6 @@ use crate::record::view::State::{
 };
 use crate::record::view::{HealthRecord, Kind};
 use crate::record::waits::Protection;
-use crate::util::values::timestamps::Timestamp;
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 const DAY: u64 = 86_400;

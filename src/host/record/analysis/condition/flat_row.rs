@@ -4,6 +4,7 @@
 //! reading several times slower.
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::{Condition, Count, ExternalStatus, RowCondition, plain_verdict};
 use crate::record::format;
@@ -11,7 +12,6 @@ use crate::record::state::row::{read_exit, write_since};
 use crate::record::state::{Cause, ChildState, Delayed, Hold, JobState, RootCause, Wanted};
 use crate::record::view::{HealthRecord, Kind, Limit, State};
 use crate::record::waits::{OpenWait, Protection};
-use crate::util::values::timestamps::Timestamp;
 
 /// A row as a daemon sends it, and as it is written for `GET /v1/status?compact`.
 #[derive(Serialize, Deserialize)]

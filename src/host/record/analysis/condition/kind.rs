@@ -11,14 +11,14 @@ macro_rules! problem_kinds {
         /// What is wrong. Most kinds have the name of the event that usually starts the problem.
         #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "String")]
-        pub(crate) enum ProblemKind {
+        pub enum ProblemKind {
             $($(#[$doc])* $variant,)*
             /// A kind that another release has reported or stored.
             Other(String),
         }
 
         impl ProblemKind {
-            pub(crate) fn name(&self) -> &str {
+            pub fn name(&self) -> &str {
                 match self {
                     $(ProblemKind::$variant => $name,)*
                     ProblemKind::Other(name) => name,
@@ -94,13 +94,13 @@ problem_kinds! {
 
 impl ProblemKind {
     /// Returns the description of the event that usually starts such a problem, if there is one.
-    pub(crate) fn event(&self) -> Option<&'static kinds::Kind> {
+    pub fn event(&self) -> Option<&'static kinds::Kind> {
         kinds::find(self.name())
     }
 
     /// Returns whether woodward has stopped restarting something. Programs act on these kinds, for
     /// example by power-cycling a device, so they get them even if they know of the incident.
-    pub(crate) fn is_give_up(&self) -> bool {
+    pub fn is_give_up(&self) -> bool {
         use ProblemKind::{Ended, GroupBroken, Parked, TreeEnded};
 
         matches!(self, Parked | Ended | TreeEnded | GroupBroken)
@@ -108,14 +108,14 @@ impl ProblemKind {
 
     /// Returns whether something cannot be written. A full disk causes several such problems at
     /// once.
-    pub(crate) fn is_about_storage(&self) -> bool {
+    pub fn is_about_storage(&self) -> bool {
         use ProblemKind::{HistoryLost, JournalLost, NotKept, OutputLost};
 
         matches!(self, HistoryLost | JournalLost | OutputLost | NotKept)
     }
 
     /// Returns the kind of event that ends a problem of the host.
-    pub(crate) fn host_recovery(&self) -> EventKind {
+    pub fn host_recovery(&self) -> EventKind {
         match self {
             ProblemKind::HistoryLost => EventKind::HistoryBack,
             ProblemKind::JournalLost => EventKind::JournalBack,

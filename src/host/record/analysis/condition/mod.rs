@@ -28,17 +28,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::state::{Cause, ChildState, Moment, RootCause};
 use crate::record::view::{Kind, State};
-pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
-pub(crate) use kind::ProblemKind;
-pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
-pub(crate) use roots::Roots;
+pub use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
+pub use kind::ProblemKind;
+pub use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
+pub use roots::Roots;
 use rules::Forest;
-pub(crate) use rules::{Input, inputs};
+pub use rules::{Input, inputs};
 
 /// Whether a service or supervisor is doing its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Condition {
+pub enum Condition {
     /// The child is running, or has completed.
     Healthy,
     /// The child is coming up without the help of an operator.
@@ -57,12 +57,12 @@ pub(crate) enum Condition {
 
 impl Condition {
     /// Returns whether something in this condition is down until an operator acts.
-    pub(crate) fn stays_down(self) -> bool {
+    pub fn stays_down(self) -> bool {
         matches!(self, Condition::Failed | Condition::Stopped)
     }
 
     /// Returns the name that is used in JSON, in metrics and on the screen.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Condition::Healthy => "healthy",
             Condition::Starting => "starting",
@@ -75,7 +75,7 @@ impl Condition {
 
     /// Returns a rank for choosing the row that an operator should look at first. Higher is more
     /// urgent.
-    pub(crate) fn urgency(self) -> u8 {
+    pub fn urgency(self) -> u8 {
         match self {
             Condition::Healthy => 0,
             Condition::Starting => 1,
@@ -89,7 +89,7 @@ impl Condition {
 
 /// The number of services that are up or have completed, out of those that are supposed to run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Count {
+pub struct Count {
     pub up: usize,
     pub total: usize,
 }
@@ -98,13 +98,13 @@ impl Count {
     /// Returns what one row adds to a count. Supervisors and services that wait for a manual start
     /// add nothing. A job whose last run has failed is not up, although it waits for the next
     /// one.
-    pub(crate) fn for_row(row: &ChildState) -> Count {
+    pub fn for_row(row: &ChildState) -> Count {
         let count = Count::for_state(row.kind, row.state, row.manual);
         if row.job_failure().is_some() { Count { up: 0, ..count } } else { count }
     }
 
     /// Like [`Count::for_row`], for a child that is not a job.
-    pub(crate) fn for_state(kind: Kind, state: State, manual: bool) -> Count {
+    pub fn for_state(kind: Kind, state: State, manual: bool) -> Count {
         let counts = kind != Kind::Supervisor && !manual;
         Count {
             up: usize::from(counts && matches!(state, State::Up | State::Done)),
@@ -113,7 +113,7 @@ impl Count {
     }
 
     /// Counts the services among `rows`.
-    pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a ChildState>) -> Count {
+    pub fn for_rows<'a>(rows: impl IntoIterator<Item = &'a ChildState>) -> Count {
         rows.into_iter().map(Count::for_row).sum()
     }
 }
@@ -143,7 +143,7 @@ impl std::fmt::Display for Count {
 
 /// The condition of one row, with its explanation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RowCondition {
+pub struct RowCondition {
     pub condition: Condition,
     /// One sentence. It contains no durations, so it only changes when something happens.
     #[serde(rename = "condition_reason")]
@@ -157,19 +157,19 @@ pub(crate) struct RowCondition {
 }
 
 impl RowCondition {
-    pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> RowCondition {
+    pub fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> RowCondition {
         RowCondition { condition, reason: reason.into(), services: None, root: None }
     }
 
     /// Returns whether the child at `path`, which this verdict is about, does no work under a hold.
-    pub(crate) fn is_held(&self, path: &str) -> bool {
+    pub fn is_held(&self, path: &str) -> bool {
         self.root
             .as_ref()
             .is_some_and(|root| root.path == path && matches!(root.cause, Some(Cause::Held { .. })))
     }
 
     /// Returns the verdict for a row whose daemon does not answer.
-    pub(crate) fn unknown() -> RowCondition {
+    pub fn unknown() -> RowCondition {
         RowCondition::new(Condition::Unknown, "Its daemon does not answer.")
     }
 }
@@ -195,11 +195,11 @@ fn plain_verdict(state: State) -> &'static RowCondition {
 /// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten
 /// thousand of them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Conditions(HashMap<String, RowCondition>);
+pub struct Conditions(HashMap<String, RowCondition>);
 
 impl Conditions {
     /// Computes the verdicts. Each supervisor must precede its children.
-    pub(crate) fn compute<'a>(
+    pub fn compute<'a>(
         rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
         now: Moment,
     ) -> Conditions {
@@ -207,7 +207,7 @@ impl Conditions {
     }
 
     /// Like [`Conditions::compute`], and also returns the faults that cause the bad conditions.
-    pub(crate) fn with_faults<'a>(
+    pub fn with_faults<'a>(
         rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
         now: Moment,
     ) -> (Conditions, Vec<RowFault>) {
@@ -219,12 +219,12 @@ impl Conditions {
 
     /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does
     /// not exist.
-    pub(crate) fn at(&self, path: &str) -> Option<&RowCondition> {
+    pub fn at(&self, path: &str) -> Option<&RowCondition> {
         self.0.get(path)
     }
 
     /// Returns the verdict for one of the rows that these conditions were computed from.
-    pub(crate) fn get(&self, row: &ChildState) -> &RowCondition {
+    pub fn get(&self, row: &ChildState) -> &RowCondition {
         self.0.get(&row.path).unwrap_or(plain_verdict(row.state))
     }
 }

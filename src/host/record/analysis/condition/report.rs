@@ -5,6 +5,8 @@ use std::collections::HashMap;
 
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::values::timestamps::Timestamp;
 
 use super::flat_row::FlatRow;
 use super::{
@@ -15,12 +17,10 @@ use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::{Row, State};
 use crate::record::waits::{OpenWait, Protection};
-use crate::util::sort::StableSort;
-use crate::util::values::timestamps::Timestamp;
 
 /// A child with its verdict.
 #[derive(Clone, Copy)]
-pub(crate) struct Status<'a> {
+pub struct Status<'a> {
     pub row: &'a ChildState,
     pub verdict: &'a RowCondition,
 }
@@ -81,7 +81,7 @@ impl Serialize for Status<'_> {
 /// child. The `kind` of an external child is `service`, which earlier clients can read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ExternalStatus {
+pub struct ExternalStatus {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,11 +106,11 @@ pub(crate) struct ExternalStatus {
 }
 
 /// The additional fields by path.
-pub(crate) type Externals = HashMap<String, ExternalStatus>;
+pub type Externals = HashMap<String, ExternalStatus>;
 
 /// How the rows of a response are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub enum Encoding {
     Full,
     /// Fields that have their default value are left out.
     Compact,
@@ -120,7 +120,7 @@ pub(crate) enum Encoding {
 ///
 /// `rows` is called twice and must yield the same rows both times. That way a large view is never
 /// in memory as a whole.
-pub(crate) fn json_array<'a, I>(
+pub fn json_array<'a, I>(
     rows: impl Fn() -> I,
     top: &str,
     externals: &Externals,
@@ -163,7 +163,7 @@ where
 
 /// Rows with their conditions. This is what a client reads `/v1/status` into.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Report {
+pub struct Report {
     pub rows: Vec<ChildState>,
     pub conditions: Conditions,
     pub externals: Externals,
@@ -209,13 +209,13 @@ impl Serialize for Report {
 
 impl Report {
     /// Like [`Report::of`], for rows without typed records.
-    #[cfg(test)]
-    pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn assess(rows: Vec<Row>, now: u64) -> Report {
         Report::of(rows.into_iter().map(crate::record::state::samples::typed).collect(), now)
     }
 
     /// Computes the conditions of `rows`. `now` is in milliseconds since 1970.
-    pub(crate) fn of(rows: Vec<ChildState>, now: u64) -> Report {
+    pub fn of(rows: Vec<ChildState>, now: u64) -> Report {
         Report {
             conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), Moment::at_wall(now)),
             rows,
@@ -240,7 +240,7 @@ impl Report {
     }
 
     /// Returns the problems of trees for which no daemon keeps a list.
-    pub(crate) fn problems(&self, now: u64) -> Vec<OpenProblem> {
+    pub fn problems(&self, now: u64) -> Vec<OpenProblem> {
         let since: HashMap<&str, Timestamp> =
             self.rows.iter().filter_map(|row| Some((&*row.path, row.since?))).collect();
         let problem = |fault: &RowFault| {
@@ -256,12 +256,12 @@ impl Report {
         self.faults(now).iter().filter(counts).map(problem).collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = Status<'_>> {
         self.rows.iter().map(|row| Status { row, verdict: self.conditions.get(row) })
     }
 
     /// Returns the operations that wait for busy services, oldest first.
-    pub(crate) fn waits(&self) -> Vec<&OpenWait> {
+    pub fn waits(&self) -> Vec<&OpenWait> {
         let mut waits: Vec<&OpenWait> =
             self.externals.values().flat_map(|fields| &fields.waits).collect();
         waits.stable_sort_by(|one, other| (&one.since, &one.id).cmp(&(&other.since, &other.id)));
@@ -269,12 +269,12 @@ impl Report {
     }
 
     /// Returns the condition of the first row, which is the root of a tree or subtree.
-    pub(crate) fn condition(&self) -> Condition {
+    pub fn condition(&self) -> Condition {
         self.iter().next().map_or(Condition::Unknown, |root| root.verdict.condition)
     }
 
     /// Returns the rows that have no supervisor in this report.
-    pub(crate) fn roots(&self) -> impl Iterator<Item = Status<'_>> {
+    pub fn roots(&self) -> impl Iterator<Item = Status<'_>> {
         let mut root: Option<&str> = None;
         self.iter().filter(move |status| {
             let is_root = root.is_none_or(|root| !is_within(&status.row.path, root));
@@ -294,7 +294,7 @@ impl Report {
 
     /// Adds each problem to the top row that it concerns. The first row also gets those of the
     /// host, and of failover groups without rows.
-    pub(crate) fn with_problems(mut self, list: ProblemList) -> Report {
+    pub fn with_problems(mut self, list: ProblemList) -> Report {
         let tops: Vec<String> = self.roots().map(|root| root.row.path.clone()).collect();
 
         for problem in list.problems {
@@ -310,7 +310,7 @@ impl Report {
     /// Appends the rows that this report lacks. The daemon of a subtree also has rows for the
     /// supervisors above it, but knows nothing about their other children.
     #[cfg(feature = "full")]
-    pub(crate) fn extend_with_new(&mut self, mut other: Report) {
+    pub fn extend_with_new(&mut self, mut other: Report) {
         let known: std::collections::HashSet<&str> =
             self.rows.iter().map(|row| row.path.as_str()).collect();
         other.rows.retain(|row| !known.contains(row.path.as_str()));
@@ -322,7 +322,7 @@ impl Report {
 
     /// Gives the row at `path` the condition and the reason of `verdict`, if it is healthy.
     #[cfg(feature = "full")]
-    pub(crate) fn overrule_healthy(&mut self, path: &str, verdict: RowCondition) {
+    pub fn overrule_healthy(&mut self, path: &str, verdict: RowCondition) {
         let Some(row) = self.rows.iter().find(|row| row.path == path) else { return };
         let own = self.conditions.get(row);
 
@@ -334,14 +334,14 @@ impl Report {
     }
 
     /// Appends the rows of other trees.
-    pub(crate) fn extend(&mut self, other: Report) {
+    pub fn extend(&mut self, other: Report) {
         self.rows.extend(other.rows);
         self.externals.extend(other.externals);
         self.conditions.0.extend(other.conditions.0);
     }
 
     /// Returns the part at and below `top`.
-    pub(crate) fn subtree(&self, top: &str) -> Report {
+    pub fn subtree(&self, top: &str) -> Report {
         let mut part = Report::default();
         for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top))
         {
@@ -354,7 +354,7 @@ impl Report {
     }
 
     /// Marks every row as unknown, because the daemon that reported it no longer answers.
-    pub(crate) fn into_unknown(mut self) -> Report {
+    pub fn into_unknown(mut self) -> Report {
         for row in &self.rows {
             let services = self.conditions.get(row).services;
             // These children stay down with or without a daemon, so their supervisors explain

@@ -4,9 +4,10 @@
 
 use std::borrow::Cow;
 
+use woodward_model::plan::ChildPath;
+
 use super::Condition;
 use super::rules::{Forest, failing_checks};
-use crate::plan::ChildPath;
 use crate::record::Who;
 use crate::record::state::{Cause, ChildState, Moment, RootCause};
 use crate::record::view::{Kind, State};
@@ -15,21 +16,21 @@ use crate::record::view::{Kind, State};
 ///
 /// Services that are up or done explain no other child, so the records may lack them, and lookups
 /// may not find them.
-pub(crate) struct Roots<'a>(Forest<'a>);
+pub struct Roots<'a>(Forest<'a>);
 
 impl<'a> Roots<'a> {
     /// Each supervisor must precede its children.
-    pub(crate) fn new(rows: impl IntoIterator<Item = &'a ChildState>) -> Roots<'a> {
+    pub fn new(rows: impl IntoIterator<Item = &'a ChildState>) -> Roots<'a> {
         // The time only decides what is overdue or restarts often, which changes no root.
         Roots(Forest::new(rows.into_iter().map(Cow::Borrowed), Moment::at_wall(0)))
     }
 
-    pub(crate) fn get(&self, path: &str) -> Option<&ChildState> {
+    pub fn get(&self, path: &str) -> Option<&ChildState> {
         Some(&self.0.nodes[*self.0.by_path.get(path)?].row)
     }
 
     /// Returns the child that has to change before `child` can be up. That may be `child` itself.
-    pub(crate) fn root_of<'s>(&'s self, child: &'s ChildState) -> &'s ChildState {
+    pub fn root_of<'s>(&'s self, child: &'s ChildState) -> &'s ChildState {
         let Forest { nodes, by_path, roots, .. } = &self.0;
         let root = by_path.get(&child.path).map(|&at| roots[at]);
 
@@ -42,12 +43,12 @@ impl<'a> Roots<'a> {
     }
 
     /// Returns a child of the supervisor at `path` that is starting, stopping or backing off.
-    pub(crate) fn active_child(&self, path: &str) -> Option<&ChildState> {
+    pub fn active_child(&self, path: &str) -> Option<&ChildState> {
         Some(&self.0.nodes[self.0.nodes[*self.0.by_path.get(path)?].active_child?].row)
     }
 
     /// Returns `child` or the nearest supervisor above it, if that is held.
-    pub(crate) fn nearest_held<'s>(&'s self, child: &'s ChildState) -> Option<&'s ChildState> {
+    pub fn nearest_held<'s>(&'s self, child: &'s ChildState) -> Option<&'s ChildState> {
         let above =
             ChildPath::new(&child.path).with_ancestors().skip(1).filter_map(|path| self.get(path));
         std::iter::once(child).chain(above).find(|row| row.held.is_some())

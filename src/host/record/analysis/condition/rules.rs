@@ -61,7 +61,7 @@ pub(super) struct Forest<'a> {
 }
 
 /// Rows that the verdict for another row depends on.
-pub(crate) enum Input {
+pub enum Input {
     /// The row with this path.
     Row(String),
     /// The children of the supervisor with this path.
@@ -71,7 +71,7 @@ pub(crate) enum Input {
 /// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor
 /// and the descendants that it reports on. A verdict is the same in every part of a tree that has
 /// these rows and their own inputs.
-pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
+pub fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
     let for_state = match (row.state, row.cause()) {
         (State::Waiting, Some(Cause::WaitingFor { path })) => Some(Input::Row(path.clone())),
         (State::Waiting, _) => parent(&row.path).map(|above| Input::Children(above.to_owned())),

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use woodward_engine::Verb;
 use woodward_engine::forecast::{Change, Forecast, crash_effects};
 use woodward_engine::spec::{Kind, Tree};
+use woodward_model::plan::outline::children_by_path;
 
-use crate::plan::outline::children_by_path;
 use crate::record::analysis::availability::{Replay, availability};
 use crate::record::format::{is_within, leaf, parent};
 use trees::Random;

@@ -6,7 +6,7 @@ use woodward_engine::spec::{
 };
 
 /// A seeded linear congruential generator.
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
     pub fn below(&mut self, bound: usize) -> usize {
@@ -24,12 +24,12 @@ impl Random {
     }
 }
 
-pub fn tree(random: &mut Random) -> Tree {
+pub(crate) fn tree(random: &mut Random) -> Tree {
     Tree { id: "t".into(), root: supervisor(random, 1), shutdown: None, seed: 1 }
 }
 
 /// Makes every supervisor give up at the first failure, and pass it on.
-pub fn make_fragile(supervisor: &mut Supervisor) {
+pub(crate) fn make_fragile(supervisor: &mut Supervisor) {
     supervisor.intensity = 0;
     supervisor.exhausted = Exhausted::Escalate;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use woodward_engine::spec::{Kind, Tree};
 use woodward_engine::{Effect, Engine, Event, Exit, Gen, Output, ReqId, Time, Verb, What};
+use woodward_model::plan::WorkerPlan;
+use woodward_model::plan::outline::children_by_path;
 
 use super::trees::Random;
-use crate::plan::WorkerPlan;
-use crate::plan::outline::children_by_path;
 use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
 
@@ -17,7 +17,7 @@ use crate::record::events::fact::{Extras, FactContext, FactLine};
 const QUIET: Duration = Duration::from_secs(200);
 
 #[derive(Clone, Default)]
-pub struct Service {
+pub(crate) struct Service {
     pub starts: u32,
     /// The generation that is up.
     pub up: Option<Gen>,
@@ -27,7 +27,7 @@ pub struct Service {
     pub tallied: u32,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub engine: Engine,
     pub now: Time,
     /// All workers except the one-shots.

@@ -14,6 +14,9 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn_blocking;
 
 use crate::os::clock;
 use crate::record::analysis::problems::OpenProblem;
@@ -23,21 +26,18 @@ use crate::record::events::steady::steady;
 use crate::record::state::ChildState;
 use crate::record::view::State;
 use crate::record::{Line, Record, TIMEOUT};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::task::spawn_blocking;
 use builder::Builder;
 use window::Window;
 
 /// The length of the time range if no start is given, in milliseconds.
-pub(crate) const DEFAULT_RANGE: u64 = 86_400_000;
+pub const DEFAULT_RANGE: u64 = 86_400_000;
 /// The number of incidents that are listed by default, and the most that can be requested.
-pub(crate) const DEFAULT_COUNT: usize = 200;
-pub(crate) const MAX_COUNT: usize = 10_000;
+pub const DEFAULT_COUNT: usize = 200;
+pub const MAX_COUNT: usize = 10_000;
 
 /// Selects incidents. All times in this module are in milliseconds since 1970 (UTC).
 #[derive(Clone, Debug)]
-pub(crate) struct Query {
+pub struct Query {
     /// Full paths. An incident must affect something at or below one of them, unless there are
     /// none.
     pub paths: Vec<String>,
@@ -49,14 +49,14 @@ pub(crate) struct Query {
 }
 
 /// What a running daemon knows beyond its events.
-pub(crate) struct Present {
+pub struct Present {
     pub children: Vec<ChildState>,
     pub problems: Vec<OpenProblem>,
 }
 
 /// The incidents of a time range.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Incidents {
+pub struct Incidents {
     pub since: u64,
     pub until: u64,
     /// When the history begins, if that is after `since`. For several daemons, it is the latest of
@@ -71,14 +71,14 @@ pub(crate) struct Incidents {
 
 /// One cause, with everything that followed from it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Incident {
+pub struct Incident {
     /// The time and the sequence number of the first event.
-    pub id: String,
+    pub(crate) id: String,
     pub kind: Kind,
     /// Whether an operator's decision is why the services are down: a command, or a hold during a
     /// failure.
     #[serde(default)]
-    pub planned: bool,
+    pub(crate) planned: bool,
     /// The child at which the incident began. It is empty if the incident concerns the whole host.
     pub path: String,
     /// The cause in one clause, such as `exit 3` or `stopped by ana`.
@@ -106,7 +106,7 @@ pub(crate) struct Incident {
 /// What began an incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A service failed.
     Failure,
     /// An operator gave a command.
@@ -120,7 +120,7 @@ pub(crate) enum Kind {
 /// How an incident ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// Something is still down, or is on the list of problems.
     Open,
     /// Everything is up again.
@@ -139,7 +139,7 @@ pub(crate) enum Outcome {
 
 /// An event that made an incident worse, such as an exceeded restart limit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Escalation {
+pub struct Escalation {
     pub at: u64,
     pub path: String,
     pub text: String,
@@ -147,7 +147,7 @@ pub(crate) struct Escalation {
 
 /// A command that an operator gave during an incident or just before it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Action {
+pub struct Action {
     pub at: u64,
     pub by: String,
     /// The name of the command, or `input` for a line typed into a console.
@@ -162,7 +162,7 @@ pub(crate) struct Action {
 
 impl Incidents {
     /// Combines the incidents of two daemons.
-    pub(crate) fn merge(mut self, other: Incidents) -> Incidents {
+    pub fn merge(mut self, other: Incidents) -> Incidents {
         self.incidents.extend(other.incidents);
         self.incidents.stable_sort_by_key(|incident| incident.began);
         Incidents {
@@ -175,7 +175,7 @@ impl Incidents {
     }
 
     /// Keeps at most `count` incidents. Open incidents are kept first, and then the newest.
-    pub(crate) fn limited(mut self, count: usize) -> Incidents {
+    pub fn limited(mut self, count: usize) -> Incidents {
         let excess = self.incidents.len().saturating_sub(count);
         let closed = self.incidents.iter().filter(|incident| incident.ended.is_some()).count();
         let mut open_to_drop = excess.saturating_sub(closed);
@@ -194,7 +194,7 @@ impl Incidents {
 }
 
 /// Lists the incidents in a history directory and a run state. No daemon is needed.
-pub(crate) fn of_history(
+pub fn of_history(
     history: Option<&Path>,
     run: Option<&Path>,
     query: &Query,
@@ -205,11 +205,7 @@ pub(crate) fn of_history(
 }
 
 /// Lists the incidents of a running daemon, including those of earlier daemons.
-pub(crate) async fn of_daemon(
-    record: &Record,
-    present: Present,
-    query: Query,
-) -> io::Result<Incidents> {
+pub async fn of_daemon(record: &Record, present: Present, query: Query) -> io::Result<Incidents> {
     record.flush_events();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();

@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::forecast::{Change, Escalation};
+use woodward_model::plan::ChildPath;
 
 use super::{Why, list_names};
-use crate::plan::ChildPath;
 use crate::record::format::{leaf, parent, span};
 
 impl Why {
     /// Makes the `next` line say what further crashes lead to.
-    pub(crate) fn mention_escalation(&mut self, escalation: &Escalation) {
+    pub fn mention_escalation(&mut self, escalation: &Escalation) {
         let Escalation { service, crashes, within, is_on_trial, .. } = escalation;
         let name = leaf(service);
 

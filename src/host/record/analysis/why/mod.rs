@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Exit;
+use woodward_model::util::sort::StableSort;
 
 use crate::record::Line;
 use crate::record::analysis::condition::Conditions;
@@ -33,12 +34,11 @@ use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::events::typed::{EventData, Restart, TreeOutcome};
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::state::{self, ChildState, Moment, RootCause};
-use crate::util::sort::StableSort;
 
 /// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = crate::record::output::last_lines::COUNT;
 /// The number of steps that are shown from the start and from the end of a long chain.
-pub(crate) const FIRST_STEPS: usize = 6;
+pub const FIRST_STEPS: usize = 6;
 const LAST_STEPS: usize = 18;
 
 /// The input to [`explain`].
@@ -172,7 +172,7 @@ fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> 
 /// The cause of a path's last change, in the form in which it is passed to the hosts that depend on
 /// the path.
 #[cfg(feature = "full")]
-pub(crate) struct Cause {
+pub struct Cause {
     pub incident: u64,
     /// A clause such as `because it was killed` or `by ana`.
     pub clause: Option<String>,
@@ -476,7 +476,8 @@ impl<'a> Chain<'a> {
         let stored = ended.last_lines();
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
         // The stored lines may have been masked with secrets that this process does not know.
-        let has_secret = stored.iter().any(|line| line.text.contains(crate::util::secrets::HIDDEN));
+        let has_secret =
+            stored.iter().any(|line| line.text.contains(woodward_model::util::secrets::HIDDEN));
         if (is_intact && !has_secret) || stored.is_empty() { last } else { stored }
     }
 }

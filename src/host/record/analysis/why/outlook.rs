@@ -76,7 +76,7 @@ fn is_held_back_by_inference(known: &Present<'_>, row: &ChildState) -> bool {
 impl super::Why {
     /// Adds the worst of the open `problems` that concern the path to the `now` line. If a deploy
     /// has caused it, the `next` line advises the rollback, because a start would fail again.
-    pub(crate) fn mention_problems(
+    pub fn mention_problems(
         &mut self,
         problems: &[crate::record::analysis::problems::OpenProblem],
     ) {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use woodward_model::util::layout;
+
 use super::{Step, Why};
 use crate::record::Line;
 use crate::record::events::typed::EventData;
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable, span};
-use crate::util::layout;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.

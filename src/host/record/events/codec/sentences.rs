@@ -79,7 +79,7 @@ pub(super) fn tree_failure(end: &FactLine) -> Option<Cause> {
     Some(cause_text::gave_up(&end.path, end.tree_failure_text()?))
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 mod testing {
     use super::super::stated_cause;
     use super::*;
@@ -87,7 +87,8 @@ mod testing {
 
     impl FactLine {
         /// Returns whether a fallback for earlier releases adds anything to the event.
-        pub(crate) fn needs_fallback(&self) -> bool {
+        #[doc(hidden)]
+        pub fn needs_fallback(&self) -> bool {
             let event = EventData::decode(self);
             let has_cause = self.has_standing() || stated_cause(&event).is_some();
             let lacks_failure = matches!(event, EventData::TreeEnded { failure: None, .. })

@@ -13,14 +13,14 @@ use crate::util::values::nearest;
 
 /// Returns the value that an entry of `[vars]` gives its variable, whether or not it lists allowed
 /// values.
-pub fn default_value(written: &Value) -> &Value {
+pub(crate) fn default_value(written: &Value) -> &Value {
     written.table().and_then(|table| table.get("default")).unwrap_or(written)
 }
 
 /// Prepares the `[vars]` of a layer and of its base for merging. Where only one of the two lists a
 /// variable's allowed values, the plain value in the other becomes a `default`, so that neither
 /// replaces the other.
-pub fn align_declarations(one: &mut Table, other: &mut Table) {
+pub(crate) fn align_declarations(one: &mut Table, other: &mut Table) {
     let positions = other.positions();
     for entry in &mut one.entries {
         let Some(twin) = positions.get(&entry.key).map(|at| &mut other.entries[*at]) else {

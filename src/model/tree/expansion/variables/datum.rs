@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The value of a variable.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Datum {
+pub(crate) enum Datum {
     /// A string.
     Text(String),
     /// An integer.
@@ -17,7 +17,7 @@ pub enum Datum {
 
 /// The current item of an enclosing `each`.
 #[derive(Clone, Debug)]
-pub struct Item {
+pub(crate) struct Item {
     /// The name of the item's variable: the `x` in `each.x`.
     pub name: String,
     /// The scope in which the item is visible.
@@ -112,7 +112,7 @@ impl std::fmt::Display for Datum {
 }
 
 /// Returns `text` as a TOML string literal.
-pub fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {

@@ -10,8 +10,8 @@ mod allowed;
 mod datum;
 mod substitute;
 
-pub use allowed::{align_declarations, default_value};
-pub use datum::{Datum, Item, quoted};
+pub(crate) use allowed::{align_declarations, default_value};
+pub(crate) use datum::{Datum, Item, quoted};
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use substitute::{ExpandError, error_at};
 
 /// The context in which a value is expanded.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     /// The items of the enclosing `each` keys, with the innermost last.
     pub items: &'a [Item],
     /// The values of `${id}` and `${path}`, if the value belongs to a child.
@@ -40,7 +40,7 @@ pub struct Context<'a> {
 
 /// How the variables in a value are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// All variables are substituted.
     #[default]
     Replace,
@@ -53,7 +53,7 @@ pub enum Mode {
 
 /// The value of a variable and its origin.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Variable {
+pub(crate) struct Variable {
     /// The value.
     pub datum: Datum,
     /// Where the value comes from.
@@ -62,7 +62,7 @@ pub struct Variable {
 
 /// Where the value of a variable comes from.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// A position in a file.
     File(Span),
     /// A `--var` flag.
@@ -74,7 +74,7 @@ pub enum Origin {
 /// Everything that a `${...}` can refer to, together with the files and diagnostics of the tree
 /// that is being read.
 #[derive(Clone, Debug, Default)]
-pub struct Variables {
+pub(crate) struct Variables {
     /// The diagnostics so far.
     pub report: Report,
     /// The facts so far that decide whether the files may take effect.

@@ -11,7 +11,7 @@ mod commands;
 mod scalars;
 mod tables;
 
-pub use tables::report_misplaced_keys;
+pub(crate) use tables::report_misplaced_keys;
 
 use super::decoded::{DecodedEntry, DecodedTable, TypedValue};
 use super::value::{Data, Table, TableEntry, Value};
@@ -27,7 +27,7 @@ use crate::util::values::quantities;
 
 /// The section of a file that is being decoded.
 #[derive(Clone, Copy, Debug)]
-pub struct Section<'a> {
+pub(crate) struct Section<'a> {
     /// The keys that the section allows.
     pub keys: Keys,
     /// The section's name in messages: a path, or a table and a path.
@@ -37,7 +37,7 @@ pub struct Section<'a> {
 }
 
 /// Decodes a table. Unknown keys and invalid values are reported and omitted.
-pub fn table(
+pub(crate) fn table(
     vars: &mut Variables,
     table: &Table,
     at: Section<'_>,
@@ -48,7 +48,7 @@ pub fn table(
 
 /// Like [`table`], for entries that come from several tables. `table` is the position of the
 /// innermost one.
-pub fn entries<'t>(
+pub(crate) fn entries<'t>(
     vars: &mut Variables,
     table: Span,
     entries: impl ExactSizeIterator<Item = &'t TableEntry>,
@@ -122,7 +122,7 @@ fn report_unknown_key(
 
 /// Decodes one value. Returns `None` if the value is invalid and has been reported, is skipped in
 /// this mode, or is read by another module.
-pub fn value(
+pub(crate) fn value(
     vars: &mut Variables,
     key: &Key,
     value: &Value,
@@ -263,7 +263,7 @@ impl Decoder<'_, '_> {
 }
 
 /// Checks that a string is a valid ID.
-pub fn check_id(id: &str) -> Result<(), String> {
+pub(crate) fn check_id(id: &str) -> Result<(), String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
     match id.chars().find(|c| !fits(*c)) {
         None if id.is_empty() => Err("`id` is empty".to_owned()),
@@ -273,6 +273,6 @@ pub fn check_id(id: &str) -> Result<(), String> {
 }
 
 /// Returns whether `text` consists of exactly one `${...}`.
-pub fn is_one_variable(text: &str) -> bool {
+pub(crate) fn is_one_variable(text: &str) -> bool {
     text.starts_with("${") && command_line::end_of_variable(text, 0) == Some(text.len())
 }

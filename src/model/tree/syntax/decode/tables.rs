@@ -165,7 +165,7 @@ impl Decoder<'_, '_> {
 
 /// Reports keys of the enclosing section that are below this table's header by mistake. TOML itself
 /// would accept them.
-pub fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) {
+pub(crate) fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) {
     let header = vars.report.sources.text(table.span).to_owned();
     if !header.starts_with('[') {
         return;

@@ -5,7 +5,7 @@ use super::{MAX_HEAD, Target, read_response};
 
 /// Checks that the result does not depend on how a response is split into packets, and that a
 /// redirect can neither leave the host nor add anything to the request.
-pub(crate) fn http_reply(data: &[u8]) {
+pub fn http_reply(data: &[u8]) {
     let read = |at| {
         let stream = tokio::io::join(in_two_packets(data, at), tokio::io::sink());
         block_on(read_response(Box::new(stream), |status| status / 100 == 3))

@@ -9,19 +9,19 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::clock;
+use woodward_model::plan::ChildPath;
+use woodward_model::plan::container::PULL_NOTICE_INTERVAL;
+use woodward_model::plan::mounts::{first_bare, unmounted_by};
+use woodward_model::util::fstab::{self, MountPoint};
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::mounts;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::{Goal, Outcome, WorkerState};
-use crate::os::clock;
-use crate::plan::ChildPath;
-use crate::plan::container::PULL_NOTICE_INTERVAL;
-use crate::plan::mounts::{first_bare, unmounted_by};
-use crate::runtime::status::compact_view::CompactRow;
-use crate::runtime::worker::WorkerEvent;
-use crate::util::fstab::{self, MountPoint};
-use crate::util::input::hang::Task;
-use crate::util::mounts;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use crate::status::compact_view::CompactRow;
+use crate::worker::WorkerEvent;
 
 /// How long the restart of a `mount` child may be queued before a start that waits for its disk
 /// gives way. A supervisor that can work around the start does so sooner.
@@ -45,7 +45,7 @@ pub(super) struct LogClosure {
 
 /// What the workers share about the disks of `mount` children.
 #[derive(Default)]
-pub(in crate::runtime) struct Disks {
+pub(crate) struct Disks {
     /// The generations that may have a directory on such a disk.
     users: Mutex<Vec<Weak<WorkerState>>>,
     /// The paths of the children whose latest generation has failed to unmount.
@@ -67,13 +67,13 @@ impl Disks {
         users.push(Arc::downgrade(worker));
     }
 
-    pub(in crate::runtime) fn note_failed_unmount(&self, path: Arc<str>) {
+    pub(crate) fn note_failed_unmount(&self, path: Arc<str>) {
         self.failed_unmounts.locked().insert(path);
     }
 
     /// Adds a failed unmount to the row of its child, which is stopped although its disk is not
     /// free.
-    pub(in crate::runtime) fn annotate(&self, row: &mut CompactRow) {
+    pub(crate) fn annotate(&self, row: &mut CompactRow) {
         if let CompactRow::Full(full) = row
             && self.failed_unmounts.locked().contains(full.path.as_str())
         {
@@ -103,14 +103,14 @@ impl Disks {
 
 impl WorkerState {
     /// Returns the mount point that the generation is waiting for.
-    pub(in crate::runtime) fn awaited_mount(&self) -> Option<MountPoint> {
+    pub(crate) fn awaited_mount(&self) -> Option<MountPoint> {
         Some(self.lock().rare.as_ref()?.mount_wait.as_ref()?.point.clone())
     }
 
     /// Fails a start that waits for a disk whose `mount` child cannot be restarted until that start
     /// is over. `is_exit_queued` returns whether the child at a path has exited, and its
     /// supervisor has yet to handle that.
-    pub(in crate::runtime) fn give_way_to_mount(
+    pub(crate) fn give_way_to_mount(
         self: &Arc<WorkerState>,
         is_exit_queued: impl Fn(&str) -> bool,
     ) {
@@ -152,7 +152,7 @@ impl WorkerState {
 
     /// Returns whether the next hook, or else the main process, has to wait for a mount. The worker
     /// is woken when that is there.
-    pub(in crate::runtime::worker) fn must_wait_for_mount(self: &Arc<WorkerState>) -> bool {
+    pub(in crate::worker) fn must_wait_for_mount(self: &Arc<WorkerState>) -> bool {
         if self.awaited_mount().is_some() {
             return true;
         }

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_model::plan::mounts::proxy::{BUSY_TIMEOUT_VARIABLE, busy_timeout, unmount_target};
+use woodward_model::util::input::hang::Task;
+use woodward_model::util::task::spawn;
+
 use super::super::{Outcome, Step, WorkerState};
-use crate::plan::mounts::proxy::{BUSY_TIMEOUT_VARIABLE, busy_timeout, unmount_target};
-use crate::runtime::worker::WorkerEvent;
-use crate::runtime::worker::commands::ExtraVariables;
-use crate::util::input::hang::Task;
-use crate::util::task::spawn;
+use crate::worker::WorkerEvent;
+use crate::worker::commands::ExtraVariables;
 
 /// How long the daemon of a file system may take to exit by itself after the unmount. A signal
 /// could interrupt its last writes.
@@ -19,7 +20,7 @@ const EXIT_TIME: Duration = Duration::from_secs(5);
 
 /// The state of a generation of a `mount` child.
 #[derive(Default)]
-pub(in crate::runtime::worker::state) struct Proxy {
+pub(in crate::worker::state) struct Proxy {
     /// Why the mount or the unmount has failed, as its process has reported it.
     failure: Option<String>,
     /// The wait for the processes that remain after the unmount.
@@ -28,14 +29,14 @@ pub(in crate::runtime::worker::state) struct Proxy {
 
 impl WorkerState {
     /// Sets whether a stop leaves the other processes of a `mount` child running.
-    pub(in crate::runtime::worker::state) fn spare_mount_daemons(&self, spares: bool) {
+    pub(in crate::worker::state) fn spare_mount_daemons(&self, spares: bool) {
         if self.child.plan.mount.is_some() {
             self.context.os.set_sparing(&self.child.path, self.generation.0, spares);
         }
     }
 
     /// Takes the reason for a failure that a `mount` child has sent.
-    pub(in crate::runtime::worker::state) fn note_mount_failure(&self, text: String) {
+    pub(in crate::worker::state) fn note_mount_failure(&self, text: String) {
         match self.step() {
             Step::Launching | Step::AwaitingReady | Step::AfterStopHook(_) => {
                 self.lock().rare().proxy.failure = Some(text)
@@ -44,18 +45,18 @@ impl WorkerState {
         }
     }
 
-    pub(in crate::runtime::worker::state) fn take_mount_failure(&self) -> Option<String> {
+    pub(in crate::worker::state) fn take_mount_failure(&self) -> Option<String> {
         self.lock().rare.as_mut()?.proxy.failure.take()
     }
 
     /// Returns the failed start of a proxy that has exited because it could not mount.
-    pub(in crate::runtime::worker::state) fn failed_mount(&self) -> Option<Outcome> {
+    pub(in crate::worker::state) fn failed_mount(&self) -> Option<Outcome> {
         Some(Outcome::Failed(Box::new(self.take_mount_failure()?.into())))
     }
 
     /// If a hook is the unmount, lets it report what it waits for, and returns the variables that
     /// it needs.
-    pub(in crate::runtime::worker::state) fn prepare_unmount(
+    pub(in crate::worker::state) fn prepare_unmount(
         self: &Arc<WorkerState>,
         hook: &[String],
     ) -> ExtraVariables {
@@ -75,7 +76,7 @@ impl WorkerState {
     }
 
     /// Begins to stop the processes that were spared for a file system that is now unmounted.
-    pub(in crate::runtime::worker::state) fn finish_unmount(self: &Arc<WorkerState>) {
+    pub(in crate::worker::state) fn finish_unmount(self: &Arc<WorkerState>) {
         self.spare_mount_daemons(false);
         self.report(WorkerEvent::Status(String::new()));
 
@@ -95,7 +96,7 @@ impl WorkerState {
 
     /// Returns whether the hooks after an unmount have to wait for those processes, which may still
     /// use the device.
-    pub(in crate::runtime::worker::state) fn awaits_mount_daemons(&self) -> bool {
+    pub(in crate::worker::state) fn awaits_mount_daemons(&self) -> bool {
         self.lock().rare.as_ref().is_some_and(|rare| rare.proxy.leftovers.is_some())
     }
 }

@@ -7,6 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde_json::{Value, json};
+use woodward_host::record::analysis::condition::{Certainty, Condition, ProblemKind, RowFault};
+use woodward_host::record::analysis::problems::{OpenProblem, Severity, Silence};
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::state::Cause;
 
 use super::events::EventReader;
 use super::finding::{ClusterDetails, Finding, Survey};
@@ -15,10 +19,6 @@ use super::message::{Context, write};
 use super::state::MonitorState;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, AlertResolution, Notification};
-use crate::record::analysis::condition::{Certainty, Condition, ProblemKind, RowFault};
-use crate::record::analysis::problems::{OpenProblem, Severity, Silence};
-use crate::record::events::fact::FactLine;
-use crate::record::state::Cause;
 
 const CHANNEL: &str = "alert_command";
 const SECOND: u64 = 1000;
@@ -194,7 +194,7 @@ impl Night {
 }
 
 /// A linear congruential generator, so that a seed gives the same night everywhere.
-struct Random(pub u64);
+struct Random(pub(crate) u64);
 
 impl Random {
     fn within(&mut self, range: Range<u64>) -> u64 {

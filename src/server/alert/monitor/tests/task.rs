@@ -1,13 +1,13 @@
 //! Runs the monitor's task beside a dispatcher with real processes.
 
 use woodward_engine::Verb;
+use woodward_host::record::Who;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_runtime::Handle;
+use woodward_runtime::testing::{TestRuntime, is_up, kill};
 
 use crate::alert::monitor::{Monitor, Options};
 use crate::alert::{Alerter, Settings};
-use crate::record::Who;
-use crate::record::events::kinds::EventKind;
-use crate::runtime::Handle;
-use crate::runtime::testing::{TestRuntime, is_up, kill};
 
 #[tokio::test]
 async fn a_problem_opens_although_a_survey_came_between_its_event_and_the_view() {

@@ -10,20 +10,20 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_host::os::cgroups::pressure::{Pressure, Source};
+use woodward_host::record::analysis::condition::{Condition, Conditions};
+use woodward_host::record::analysis::problems::{Severity, Silence};
+use woodward_host::record::state::{Cause, ChildState, Hold, Local, Moment, Proof, Wanted};
+use woodward_host::record::view::{self, HealthRecord, Kind};
+use woodward_model::plan::{Check, Health, Probe};
+use woodward_runtime::probes::health::outage::DependencyOutage;
+use woodward_runtime::probes::health::watch::{StepContext, Watch, WatchAction};
 
 use super::Random;
 use crate::alert::monitor::finding::{Finding, Survey};
 use crate::alert::monitor::ledger::AlertLedger;
 use crate::alert::monitor::state::MonitorState;
 use crate::alert::monitor::tracker::Phase;
-use crate::os::cgroups::pressure::{Pressure, Source};
-use crate::plan::{Check, Health, Probe};
-use crate::record::analysis::condition::{Condition, Conditions};
-use crate::record::analysis::problems::{Severity, Silence};
-use crate::record::state::{Cause, ChildState, Hold, Local, Moment, Proof, Wanted};
-use crate::record::view::{self, HealthRecord, Kind};
-use crate::runtime::probes::health::outage::DependencyOutage;
-use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
 
 const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;

@@ -16,12 +16,12 @@ use std::sync::atomic::Ordering;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout_at};
 use woodward_engine::cluster::{Answer, Transaction};
+use woodward_model::util::task::spawn;
 
 use super::gateway::{self, TxnResponse};
 use super::member::{Member, Pool};
 use super::{Shared, credentials};
 use crate::cluster::store::codec;
-use crate::util::task::spawn;
 
 /// Sends a heartbeat and returns the result within two heartbeat intervals.
 pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use woodward_host::net::renewed::Reloadable;
+use woodward_host::net::tls::{Files, Tls, TlsError};
+use woodward_host::settings;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
 
 use super::{Shared, User};
-use crate::net::renewed::Reloadable;
-use crate::net::tls::{Files, Tls, TlsError};
-use crate::settings;
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 /// The interval at which the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ impl fmt::Debug for Login {
 }
 
 fn warn(text: &str) {
-    tracing::warn!("{text}");
+    tracing::warn!(target: "woodward::cluster::store::etcd::credentials", "{text}");
 }
 
 impl Credentials {

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use serde_json::{Value, json};
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::sync::Locked;
 
 use super::Etcd;
 use super::gateway::{self, KeyValue, RangeResponse, TxnResponse, base64};
 use crate::cluster::store::StoreError;
 use crate::cluster::store::codec::Prefix;
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
 
 /// The keys and values of all groups, as they were last read or watched.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use crate::cluster::store::codec::Prefix;
 /// A restored etcd continues from the revision of its backup. Once an operator has confirmed the
 /// restore, this offset lifts its revisions above all that were seen before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RevisionOffset {
+pub(crate) struct RevisionOffset {
     /// The number that is added to each of etcd's revisions.
     pub add: u64,
     /// etcd's own revision at which the offset was written, or 0 if it never was.
@@ -37,7 +37,7 @@ impl RevisionOffset {
 
 /// The revision offset as it is stored in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredOffset {
+pub(crate) struct StoredOffset {
     /// The number that is added to each of etcd's revisions.
     pub add: u64,
     /// The ID of the etcd cluster that the operator confirmed.
@@ -98,7 +98,7 @@ pub(super) fn transaction(
 
 /// Builds a request that stores a new revision offset, unless the offset has been changed since
 /// revision `at`. It also writes the keys and values in `carried`.
-pub fn put_offset(
+pub(crate) fn put_offset(
     prefix: &Prefix,
     counts: StoredOffset,
     at: u64,
@@ -117,37 +117,37 @@ pub fn put_offset(
 }
 
 /// Builds a request that reads the revision offset.
-pub fn get_offset(prefix: &Prefix) -> Bytes {
+pub(crate) fn get_offset(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()) }).to_string().into()
 }
 
 /// Builds a request that a member answers by itself, to learn its IDs. Any user with access to the
 /// cluster state may send it.
-pub fn identify(prefix: &Prefix) -> Bytes {
+pub(crate) fn identify(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()), "count_only": true, "serializable": true })
         .to_string()
         .into()
 }
 
 /// Builds a request that reads all keys of a cluster.
-pub fn range(prefix: &Prefix) -> Bytes {
+pub(crate) fn range(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.first().as_bytes()), "range_end": base64(prefix.behind().as_bytes()) })
         .to_string()
         .into()
 }
 
 /// Builds a request that returns only the current revision.
-pub fn revision(prefix: &Prefix) -> Bytes {
+pub(crate) fn revision(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.first().as_bytes()), "count_only": true }).to_string().into()
 }
 
 /// Builds a request that watches all changes from the revision `from` on.
-pub fn watch(prefix: &Prefix, from: u64) -> Bytes {
+pub(crate) fn watch(prefix: &Prefix, from: u64) -> Bytes {
     watch_range(prefix.first(), &prefix.behind(), from)
 }
 
 /// Like [`watch`], for the keys from `first` up to but not including `end`.
-pub fn watch_range(first: &str, end: &str, from: u64) -> Bytes {
+pub(crate) fn watch_range(first: &str, end: &str, from: u64) -> Bytes {
     json!({ "create_request": {
         "key": base64(first.as_bytes()),
         "range_end": base64(end.as_bytes()),
@@ -159,14 +159,14 @@ pub fn watch_range(first: &str, end: &str, from: u64) -> Bytes {
 }
 
 /// Builds a login request.
-pub fn login(name: &str, password: &str) -> Bytes {
+pub(crate) fn login(name: &str, password: &str) -> Bytes {
     json!({ "name": name, "password": password }).to_string().into()
 }
 
 /// The response header, which identifies the member and its current revision.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Header {
+pub(crate) struct Header {
     #[serde(deserialize_with = "number")]
     pub cluster_id: u64,
     #[serde(deserialize_with = "number")]
@@ -179,13 +179,13 @@ pub struct Header {
 
 /// The status endpoint. Some releases restrict it to administrators (3.4.42 to 3.4.45, 3.5.28 to
 /// 3.5.31, 3.6.0 to 3.6.11).
-pub const STATUS: &str = "/v3/maintenance/status";
+pub(crate) const STATUS: &str = "/v3/maintenance/status";
 /// The endpoint that lists the members.
-pub const MEMBERS: &str = "/v3/cluster/member/list";
+pub(crate) const MEMBERS: &str = "/v3/cluster/member/list";
 /// The endpoint for reading keys.
-pub const RANGE: &str = "/v3/kv/range";
+pub(crate) const RANGE: &str = "/v3/kv/range";
 /// The endpoint for transactions.
-pub const TXN: &str = "/v3/kv/txn";
+pub(crate) const TXN: &str = "/v3/kv/txn";
 
 /// Returns whether this error message means that etcd has reached its quota.
 pub fn is_full(message: &str) -> bool {
@@ -193,10 +193,10 @@ pub fn is_full(message: &str) -> bool {
 }
 
 /// The start of the fault of members that do not form one cluster.
-pub const SEPARATE: &str = "the members are separate etcd clusters";
+pub(crate) const SEPARATE: &str = "the members are separate etcd clusters";
 
 /// Returns whether this error message means that the members do not form one cluster.
-pub(crate) fn is_separate(message: &str) -> bool {
+pub fn is_separate(message: &str) -> bool {
     message.contains(SEPARATE)
 }
 
@@ -208,11 +208,11 @@ pub fn is_locked(message: &str) -> bool {
 }
 
 /// The advice that follows etcd's "permission denied".
-pub const ACCESS_ADVICE: &str = " (its user needs read and write below /woodward/)";
+pub(crate) const ACCESS_ADVICE: &str = " (its user needs read and write below /woodward/)";
 
 /// Gives access to a response's header. A response that returns `None` is exempt from the check of
 /// the cluster ID.
-pub trait HasHeader {
+pub(crate) trait HasHeader {
     fn header(&self) -> Option<&Header>;
 }
 
@@ -255,7 +255,7 @@ answers! {
 /// A response whose cluster ID is not checked.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
-pub struct Unchecked<T>(pub T);
+pub(crate) struct Unchecked<T>(pub T);
 
 impl<T> HasHeader for Unchecked<T> {
     fn header(&self) -> Option<&Header> {
@@ -266,7 +266,7 @@ impl<T> HasHeader for Unchecked<T> {
 /// A key with its value and the revision of its last write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct KeyValue {
+pub(crate) struct KeyValue {
     #[serde(deserialize_with = "bytes")]
     pub key: Vec<u8>,
     #[serde(deserialize_with = "bytes")]
@@ -280,7 +280,7 @@ pub struct KeyValue {
 /// One change of a key. etcd omits the type if it is `PUT`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Change {
+pub(crate) struct Change {
     #[serde(rename = "type")]
     pub kind: ChangeKind,
     pub kv: KeyValue,
@@ -289,7 +289,7 @@ pub struct Change {
 /// The type of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum ChangeKind {
+pub(crate) enum ChangeKind {
     #[default]
     Put,
     Delete,
@@ -298,7 +298,7 @@ pub enum ChangeKind {
 /// One line of a watch stream.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct WatchLine {
+pub(crate) struct WatchLine {
     pub result: Option<Batch>,
     pub error: Option<ErrorResponse>,
 }
@@ -306,7 +306,7 @@ pub struct WatchLine {
 /// An error response from etcd. `code` is a gRPC status code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct ErrorResponse {
+pub(crate) struct ErrorResponse {
     #[serde(alias = "grpc_code")]
     pub code: u32,
     pub message: String,
@@ -415,7 +415,7 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error
 }
 
 /// Encodes `bytes` as base64 (RFC 4648, section 4).
-pub fn base64(bytes: &[u8]) -> String {
+pub(crate) fn base64(bytes: &[u8]) -> String {
     Base64::encode_string(bytes)
 }
 

@@ -9,16 +9,16 @@ use serde_json::Value as Json;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use woodward_host::net::http::{Place, is_loopback};
+use woodward_host::os::channels::listeners::is_own_address;
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::task::boxed;
 
 use super::fault::MemberFault;
 use super::gateway::{self, SEPARATE, Unchecked};
 use super::member::Member;
 use super::{DEFAULT_PORT, Etcd, Shared};
 use crate::cluster::store::{Seat, Store};
-use crate::net::http::{Place, is_loopback};
-use crate::os::channels::listeners::is_own_address;
-use crate::util::sort::StableSort;
-use crate::util::task::boxed;
 
 /// etcd's default for `--quota-backend-bytes`.
 const DEFAULT_QUOTA: u64 = 2 << 30;

@@ -49,9 +49,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction};
+use woodward_host::net::http::Place;
+use woodward_host::net::tls::{self, TlsError};
+use woodward_model::util::sort::StableSort;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::{boxed, spawn};
 
 use self::credentials::Credentials;
-pub(crate) use self::gateway::is_separate;
+pub use self::gateway::is_separate;
 use self::gateway::{
     Header, RangeResponse, RevisionOffset, Status, StoredOffset, TxnResponse, Unchecked,
 };
@@ -59,11 +64,6 @@ pub use self::gateway::{is_full, is_locked};
 use self::member::{Member, Pool};
 use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
-use crate::net::http::Place;
-use crate::net::tls::{self, TlsError};
-use crate::util::sort::StableSort;
-use crate::util::sync::Locked;
-use crate::util::task::{boxed, spawn};
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming
 /// node has seen. No other node can be that far ahead.
@@ -222,7 +222,7 @@ impl Etcd {
                 Err(why) if why == Place::HAS_LOGIN => {
                     let why = format!("{why}; set etcd_user and etcd_password_file instead");
                     return Err(OpenError::Member {
-                        member: crate::util::secrets::hide_login(&member),
+                        member: woodward_model::util::secrets::hide_login(&member),
                         why,
                     });
                 }
@@ -239,6 +239,7 @@ impl Etcd {
             places.iter().find(|(_, place)| user.is_some() && place.is_exposed())
         {
             tracing::warn!(
+                target: "woodward::cluster::store::etcd",
                 "the etcd password is sent unencrypted to {member}; use https:// in the `etcd` setting"
             );
         }
@@ -305,7 +306,7 @@ impl Shared {
             // If another task has set the ID in the meantime, it has queried the same members.
             let settled = &self.common.cluster;
             if settled.compare_exchange(0, cluster, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-                tracing::info!("using the etcd cluster {cluster:x}");
+                tracing::info!(target: "woodward::cluster::store::etcd", "using the etcd cluster {cluster:x}");
             }
         }
         if self.common.base().is_none() {
@@ -327,7 +328,7 @@ impl Shared {
                 (RevisionOffset { add, at: entry.mod_revision }, Some(cluster))
             }
             Err(error) => {
-                tracing::warn!("cannot read {key} in etcd: {error}");
+                tracing::warn!(target: "woodward::cluster::store::etcd", "cannot read {key} in etcd: {error}");
                 (RevisionOffset { add: 0, at: entry.mod_revision }, None)
             }
         }
@@ -559,7 +560,7 @@ impl Shared {
                     entries.push((key, base.to_cluster(entry.mod_revision), value));
                 }
                 Err(_) if self.prefix.is_decision(&entry.key) => {}
-                Err(error) => tracing::warn!("{error}"),
+                Err(error) => tracing::warn!(target: "woodward::cluster::store::etcd", "{error}"),
             }
         }
         entries.stable_sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
@@ -591,6 +592,7 @@ impl Shared {
     fn adopt_cluster(&self, cluster: u64, base: RevisionOffset) {
         if self.common.cluster.swap(cluster, Ordering::AcqRel) != cluster {
             tracing::warn!(
+                target: "woodward::cluster::store::etcd",
                 "using the etcd cluster {cluster:x} from now on, as confirmed by an operator"
             );
         }

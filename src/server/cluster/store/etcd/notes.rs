@@ -8,9 +8,9 @@ use std::sync::Mutex;
 
 use serde_json::Value as Json;
 use woodward_engine::cluster::{Key, Name, Value};
+use woodward_model::util::sync::Locked;
 
 use crate::cluster::store::codec;
-use crate::util::sync::Locked;
 
 const FIELD: &str = "note";
 

@@ -8,11 +8,11 @@ use std::sync::Mutex;
 
 use serde_json::{Value as Json, json};
 use woodward_engine::cluster::{Key, Transaction, Write};
+use woodward_model::util::sync::Locked;
 
 use super::Etcd;
 use super::gateway::{RevisionOffset, TxnResponse, base64};
 use crate::cluster::store::codec::Prefix;
-use crate::util::sync::Locked;
 
 /// The most keys that a confirmation writes. etcd allows 128 writes in a transaction.
 const MAX_CARRIED: usize = 120;

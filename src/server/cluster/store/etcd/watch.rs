@@ -19,13 +19,13 @@ use http_body_util::BodyExt;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, sleep_until};
 use woodward_engine::cluster::{Key, Value};
+use woodward_model::util::sort::StableSort;
 
 use super::Shared;
 use super::fault::MemberFault;
 use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
 use super::member::Member;
 use crate::cluster::store::Watched;
-use crate::util::sort::StableSort;
 
 /// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as
 /// no change arrives.
@@ -89,7 +89,7 @@ pub(super) async fn run(
             StreamEnd::Fault(fault) => {
                 failed = Some(at);
                 if last_reason != fault.why {
-                    tracing::warn!(member = %member.name, why = %fault.why, "an etcd watch failed and is moving to another member");
+                    tracing::warn!(target: "woodward::cluster::store::etcd::watch", member = %member.name, why = %fault.why, "an etcd watch failed and is moving to another member");
                     last_reason = fault.why;
                 }
             }
@@ -295,7 +295,7 @@ fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
             Some((key, Some(value)))
         }
         Err(error) => {
-            tracing::warn!("{error}");
+            tracing::warn!(target: "woodward::cluster::store::etcd::watch", "{error}");
             Some((key?, None))
         }
     }

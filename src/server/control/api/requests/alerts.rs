@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use http::Method;
+use woodward_host::record::analysis::problems;
+use woodward_model::util::report::Failure;
 
 use super::Requester;
 use crate::alert::{ChannelStatus, TestResult};
 use crate::control::api::{Params, Request};
-use crate::record::analysis::problems;
-use crate::util::report::Failure;
 
 /// Declares a path, which is empty for everything. On the wire that takes `all`, so that an empty
 /// variable in a script does not select everything.
@@ -26,7 +26,7 @@ fn declare_selection(params: &mut Params, path: &mut String) -> Result<(), Failu
 
 /// Silences the alerts at and below a path.
 #[derive(Clone, Default)]
-pub(crate) struct Silence {
+pub struct Silence {
     pub path: String,
     pub lasts: Option<Duration>,
     pub requester: Requester,
@@ -46,7 +46,7 @@ impl Request for Silence {
 
 /// Ends the silences at and below a path, and responds with them.
 #[derive(Clone, Default)]
-pub(crate) struct Unsilence {
+pub struct Unsilence {
     pub path: String,
     pub requester: Requester,
 }
@@ -64,7 +64,7 @@ impl Request for Unsilence {
 
 /// The result of the last delivery through each alert channel.
 #[derive(Clone, Default)]
-pub(crate) struct Alerts;
+pub struct Alerts;
 
 impl Request for Alerts {
     type Response = Vec<ChannelStatus>;
@@ -78,7 +78,7 @@ impl Request for Alerts {
 
 /// Sends a test alert, and responds when every channel has answered or timed out.
 #[derive(Clone, Default)]
-pub(crate) struct TestAlert;
+pub struct TestAlert;
 
 impl Request for TestAlert {
     type Response = Vec<TestResult>;

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use http::Method;
+use woodward_model::util::report::Failure;
+use woodward_runtime::changes::Environment;
 
 use super::{Requester, declare_wait_id};
 use crate::control::api::{self, Lines, Params, Request, encode};
-use crate::runtime::changes::Environment;
-use crate::util::report::Failure;
 
 /// The options that all changes of a configuration have.
 #[derive(Clone, Default)]
-pub(crate) struct ChangeTerms {
+pub struct ChangeTerms {
     pub dry_run: bool,
     /// Whether the response ends as soon as the change has taken effect.
     pub no_wait: bool,
@@ -52,7 +52,7 @@ fn declare_rollout(params: &mut Params, field: &mut Option<String>) -> Result<()
 
 /// Applies the tree files, undoes the last apply, or removes a tree.
 #[derive(Clone, Default)]
-pub(crate) struct Apply {
+pub struct Apply {
     pub file: Option<PathBuf>,
     pub variables: Vec<(String, String)>,
     /// Whether to go back if the apply fails.
@@ -100,14 +100,14 @@ impl Request for Apply {
 
 impl Apply {
     /// Returns the request for what an apply of the daemon's own files would change now.
-    pub(crate) fn preview() -> Apply {
+    pub fn preview() -> Apply {
         Apply { terms: ChangeTerms { dry_run: true, ..ChangeTerms::default() }, ..Apply::default() }
     }
 }
 
 /// Returns a tree to an earlier revision.
 #[derive(Clone, Default)]
-pub(crate) struct Rollback {
+pub struct Rollback {
     pub tree: Option<String>,
     pub to: Option<u64>,
     pub rollout: Option<String>,
@@ -139,7 +139,7 @@ impl Request for Rollback {
 
 impl Rollback {
     /// Reads the revision and the environment as an operator has typed them. Either may be empty.
-    pub(crate) fn parse(to: &str, environment: &str) -> Result<Rollback, Failure> {
+    pub fn parse(to: &str, environment: &str) -> Result<Rollback, Failure> {
         let query = format!("to={}&environment={}", encode(to), encode(environment));
         Rollback::read(Params::parse("", &query))
     }
@@ -154,7 +154,7 @@ fn name_of(environment: Environment) -> &'static str {
 
 /// Changes the resource limits of a running service.
 #[derive(Clone, Default)]
-pub(crate) struct Set {
+pub struct Set {
     pub path: String,
     pub values: Vec<(String, String)>,
     pub save: bool,
@@ -176,7 +176,7 @@ impl Request for Set {
 
 /// The revisions of a tree, or one with its difference from the one before it.
 #[derive(Clone, Default)]
-pub(crate) struct Revisions {
+pub struct Revisions {
     pub tree: String,
     pub number: Option<u64>,
     /// Whether all trees include those that have been removed.
@@ -184,7 +184,7 @@ pub(crate) struct Revisions {
 }
 
 impl Revisions {
-    pub(crate) fn of(tree: &str) -> Revisions {
+    pub fn of(tree: &str) -> Revisions {
         Revisions { tree: tree.to_owned(), ..Revisions::default() }
     }
 }
@@ -203,12 +203,12 @@ impl Request for Revisions {
 
 /// The services whose code has changed on disk since they were started.
 #[derive(Clone, Default)]
-pub(crate) struct ChangedCode {
-    pub path: String,
+pub struct ChangedCode {
+    pub(crate) path: String,
 }
 
 impl ChangedCode {
-    pub(crate) fn of(path: &str) -> ChangedCode {
+    pub fn of(path: &str) -> ChangedCode {
         ChangedCode { path: path.to_owned() }
     }
 }
@@ -227,7 +227,7 @@ impl Request for ChangedCode {
 
 /// Saves the variables that a tree runs with, and responds with their names.
 #[derive(Clone, Default)]
-pub(crate) struct SaveVariables {
+pub struct SaveVariables {
     pub tree: Option<String>,
     pub requester: Requester,
 }
@@ -246,7 +246,7 @@ impl Request for SaveVariables {
 
 /// The groups of a `supervisord.conf` that runs without an import.
 #[derive(Clone, Default)]
-pub(crate) struct Programs {
+pub struct Programs {
     pub tree: Option<String>,
     /// Whether to list what the file has now, instead of what runs.
     pub from_file: bool,
@@ -265,7 +265,7 @@ impl Request for Programs {
 
 /// What `supervisorctl` does to the groups of a `supervisord.conf`, or to its daemon.
 #[derive(Clone, Default)]
-pub(crate) enum ProgramsAction {
+pub enum ProgramsAction {
     Add(String),
     Remove(String),
     #[default]
@@ -275,7 +275,7 @@ pub(crate) enum ProgramsAction {
 
 /// Changes the groups of a `supervisord.conf` that runs without an import.
 #[derive(Clone, Default)]
-pub(crate) struct ChangePrograms {
+pub struct ChangePrograms {
     pub tree: String,
     pub action: ProgramsAction,
     pub requester: Requester,

@@ -4,18 +4,18 @@ use std::fmt;
 use std::time::Duration;
 
 use http::Method;
+use woodward_host::record::events::fact::FactLine;
+use woodward_model::util::report::Failure;
 
 use super::Requester;
 use crate::cluster::fence_checks::FenceCheck;
 use crate::control::api::{Params, Request};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::status::Foretold;
-use crate::record::events::fact::FactLine;
-use crate::util::report::Failure;
 
 /// The cluster status as this node sees it.
 #[derive(Clone, Default)]
-pub(crate) struct Cluster;
+pub struct Cluster;
 
 impl Request for Cluster {
     type Response = ClusterReport;
@@ -29,7 +29,7 @@ impl Request for Cluster {
 
 /// The cluster events and service starts in this node's whole history, for an audit.
 #[derive(Clone, Default)]
-pub(crate) struct ClusterRecord;
+pub struct ClusterRecord;
 
 impl Request for ClusterRecord {
     type Response = Vec<FactLine>;
@@ -43,7 +43,7 @@ impl Request for ClusterRecord {
 
 /// Where the failover groups would go if some nodes failed.
 #[derive(Clone, Default)]
-pub(crate) struct Foresee {
+pub struct Foresee {
     pub dead: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ impl Request for Foresee {
 
 /// Tests the fence agents of a node without changing its power state.
 #[derive(Clone, Default)]
-pub(crate) struct TestFenceAgents {
+pub struct TestFenceAgents {
     pub node: String,
 }
 
@@ -78,7 +78,7 @@ impl Request for TestFenceAgents {
 
 /// What an operator can ask of a cluster.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum ClusterVerb {
+pub enum ClusterVerb {
     #[default]
     Move,
     Drain,
@@ -133,7 +133,7 @@ impl fmt::Display for ClusterVerb {
 
 /// An operator's command. The response comes once it is stored in the cluster state.
 #[derive(Clone, Default)]
-pub(crate) struct ClusterCommand {
+pub struct ClusterCommand {
     pub verb: ClusterVerb,
     pub group: Option<String>,
     pub node: Option<String>,
@@ -173,15 +173,15 @@ impl Request for ClusterCommand {
 }
 
 impl ClusterCommand {
-    pub(crate) fn new(verb: ClusterVerb) -> ClusterCommand {
+    pub fn new(verb: ClusterVerb) -> ClusterCommand {
         ClusterCommand { verb, ..ClusterCommand::default() }
     }
 
-    pub(crate) fn for_group(verb: ClusterVerb, group: &str) -> ClusterCommand {
+    pub fn for_group(verb: ClusterVerb, group: &str) -> ClusterCommand {
         ClusterCommand { group: Some(group.to_owned()), ..ClusterCommand::new(verb) }
     }
 
-    pub(crate) fn for_node(verb: ClusterVerb, node: &str) -> ClusterCommand {
+    pub fn for_node(verb: ClusterVerb, node: &str) -> ClusterCommand {
         ClusterCommand { node: Some(node.to_owned()), ..ClusterCommand::new(verb) }
     }
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use http::Method;
+use woodward_host::record::waits::OpenWait;
+use woodward_model::util::report::Failure;
+use woodward_model::util::values::quantities::{signal, signal_name};
 
 use super::{Requester, declare_wait_id};
 use crate::control::api::{self, Command, Lines, Params, Request};
-use crate::record::waits::OpenWait;
-use crate::util::report::Failure;
-use crate::util::values::quantities::{signal, signal_name};
 
 /// A command for one child. A field that names a command applies only to that one.
 #[derive(Clone, Default)]
-pub(crate) struct ChildCommand {
+pub struct ChildCommand {
     pub command: Command,
     pub path: String,
     /// With these, `start` creates an instance of a template.
@@ -58,12 +58,12 @@ impl Request for ChildCommand {
 
 impl ChildCommand {
     /// Returns `command` without a path and without options.
-    pub(crate) fn new(command: Command) -> ChildCommand {
+    pub fn new(command: Command) -> ChildCommand {
         ChildCommand { command, ..ChildCommand::default() }
     }
 
     /// Returns the same command for the child at `path`.
-    pub(crate) fn for_path(&self, path: &str) -> ChildCommand {
+    pub fn for_path(&self, path: &str) -> ChildCommand {
         ChildCommand { path: path.to_owned(), ..self.clone() }
     }
 
@@ -100,7 +100,7 @@ impl ChildCommand {
 
 /// Why a stop or a restart would be refused now.
 #[derive(Clone, Default)]
-pub(crate) struct Refusal {
+pub struct Refusal {
     pub of: ChildCommand,
 }
 
@@ -123,7 +123,7 @@ impl Request for Refusal {
 
 /// The operations that wait for busy services, or the one with an ID.
 #[derive(Clone, Default)]
-pub(crate) struct Waits {
+pub struct Waits {
     pub id: Option<String>,
 }
 
@@ -140,13 +140,13 @@ impl Request for Waits {
 
 /// Cancels an operation that waits for busy services.
 #[derive(Clone, Default)]
-pub(crate) struct CancelWait {
+pub struct CancelWait {
     pub id: String,
     pub requester: Requester,
 }
 
 impl CancelWait {
-    pub(crate) fn of(id: &str) -> CancelWait {
+    pub fn of(id: &str) -> CancelWait {
         CancelWait { id: id.to_owned(), ..CancelWait::default() }
     }
 }
@@ -164,7 +164,7 @@ impl Request for CancelWait {
 
 /// Lets an operation that waits for busy services go ahead now.
 #[derive(Clone, Default)]
-pub(crate) struct SkipWait {
+pub struct SkipWait {
     pub id: String,
     pub requester: Requester,
 }
@@ -182,13 +182,13 @@ impl Request for SkipWait {
 
 /// Continues the response of an operation whose daemon has been replaced.
 #[derive(Clone, Default)]
-pub(crate) struct FollowWait {
-    pub id: String,
-    pub requester: Requester,
+pub struct FollowWait {
+    pub(crate) id: String,
+    pub(crate) requester: Requester,
 }
 
 impl FollowWait {
-    pub(crate) fn of(id: &str) -> FollowWait {
+    pub fn of(id: &str) -> FollowWait {
         FollowWait { id: id.to_owned(), ..FollowWait::default() }
     }
 }
@@ -254,7 +254,7 @@ impl Request for Exec {
 
 /// Stops all services in order, and then the daemon.
 #[derive(Clone, Default)]
-pub(crate) struct Shutdown {
+pub struct Shutdown {
     /// Whether to wait for busy services first.
     pub when_idle: bool,
     pub wait_id: Option<String>,
@@ -275,7 +275,7 @@ impl Request for Shutdown {
 
 /// Switches the daemon and the keeper to another binary.
 #[derive(Clone, Default)]
-pub(crate) struct Upgrade {
+pub struct Upgrade {
     pub file: String,
 }
 

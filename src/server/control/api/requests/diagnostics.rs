@@ -1,17 +1,18 @@
 //! The requests that analyze the history, measure services or inject faults.
 
 use http::Method;
+use woodward_host::os::Members;
+use woodward_host::record::analysis::availability;
+use woodward_host::record::analysis::availability::strips::Strip;
+use woodward_host::record::analysis::incidents::{self, MAX_COUNT};
+use woodward_model::util::report::Failure;
+use woodward_runtime::faults::{Done, Kind};
 
 use crate::control::api::{ChildUsage, Params, Request};
-use crate::os::Members;
-use crate::record::analysis::availability::{self, strips::Strip};
-use crate::record::analysis::incidents::{self, MAX_COUNT};
-use crate::runtime::faults::{Done, Kind};
-use crate::util::report::Failure;
 
 /// The availability figures of each path.
 #[derive(Clone, Default)]
-pub(crate) struct Availability {
+pub struct Availability {
     pub path: String,
     pub since: Option<u64>,
 }
@@ -65,7 +66,7 @@ impl Request for Strips {
 
 /// The failures and commands of a time range, with their consequences.
 #[derive(Clone, Default)]
-pub(crate) struct Incidents {
+pub struct Incidents {
     pub paths: Vec<String>,
     pub since: Option<u64>,
     pub until: Option<u64>,
@@ -73,7 +74,7 @@ pub(crate) struct Incidents {
 }
 
 impl Incidents {
-    pub(crate) fn of(path: &str) -> Incidents {
+    pub fn of(path: &str) -> Incidents {
         Incidents { paths: vec![path.to_owned()], ..Incidents::default() }
     }
 }
@@ -96,7 +97,7 @@ impl Request for Incidents {
 
 /// Each child's resource usage, restarts by reason and time to readiness.
 #[derive(Clone, Default)]
-pub(crate) struct Usage {
+pub struct Usage {
     pub path: String,
 }
 
@@ -113,7 +114,7 @@ impl Request for Usage {
 
 /// The processes of every generation, or `None` without cgroups. It requires the `chaos` setting.
 #[derive(Clone, Default)]
-pub(crate) struct Processes;
+pub struct Processes;
 
 impl Request for Processes {
     type Response = Option<Vec<Members>>;
@@ -127,7 +128,7 @@ impl Request for Processes {
 
 /// Injects one fault. It requires the `chaos` setting.
 #[derive(Clone, Default)]
-pub(crate) struct InjectFault {
+pub struct InjectFault {
     pub path: String,
     pub fault: Option<Kind>,
     /// How long the fault lasts, in milliseconds.

@@ -15,21 +15,22 @@ mod queries;
 #[cfg(all(test, feature = "full"))]
 mod tests;
 
+use woodward_model::util::report::Failure;
+
 use super::Params;
-use crate::util::report::Failure;
 #[cfg(feature = "full")]
-pub(crate) use alerts::*;
-pub(crate) use changes::*;
+pub use alerts::*;
+pub use changes::*;
 #[cfg(feature = "full")]
-pub(crate) use cluster::*;
-pub(crate) use commands::*;
+pub use cluster::*;
+pub use commands::*;
 #[cfg(feature = "full")]
-pub(crate) use diagnostics::*;
-pub(crate) use queries::*;
+pub use diagnostics::*;
+pub use queries::*;
 
 /// What a request that changes something says about its origin.
 #[derive(Clone, Default)]
-pub(crate) struct Requester {
+pub struct Requester {
     /// The user that a client such as the web console acts for.
     pub by: Option<String>,
     /// The reason for the request.
@@ -37,7 +38,7 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(crate) fn with_reason(text: Option<&str>) -> Requester {
+    pub fn with_reason(text: Option<&str>) -> Requester {
         Requester { by: None, text: text.map(str::to_owned) }
     }
 
@@ -55,7 +56,7 @@ fn declare_wait_id(params: &mut Params, field: &mut Option<String>) -> Result<()
 
 /// A request that runs for some time, and whose response is a series of [`Step`](super::Step)s.
 #[derive(Clone)]
-pub(crate) enum Operation {
+pub enum Operation {
     Command(ChildCommand),
     Apply(Apply),
     Rollback(Rollback),
@@ -66,7 +67,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    pub(crate) fn is_dry_run(&self) -> bool {
+    pub fn is_dry_run(&self) -> bool {
         match self {
             Operation::Apply(Apply { terms, .. })
             | Operation::Rollback(Rollback { terms, .. })
@@ -76,7 +77,7 @@ impl Operation {
     }
 
     /// Returns the field for the ID of the operation's wait, if busy services can delay it.
-    pub(crate) fn wait_id(&mut self) -> Option<&mut Option<String>> {
+    pub fn wait_id(&mut self) -> Option<&mut Option<String>> {
         match self {
             Operation::Command(request) if request.command.interrupts() && !request.now => {
                 Some(&mut request.wait_id)

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use http::Method;
+use woodward_host::record::Line;
+use woodward_host::record::analysis::condition::Report;
+use woodward_host::record::analysis::problems::ProblemList;
+use woodward_host::record::analysis::why;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::output::stores::Store;
+use woodward_host::settings::Setting;
+use woodward_model::util::report::Failure;
 
 use crate::control::api::{self, Lines, Params, Request};
-use crate::record::Line;
-use crate::record::analysis::condition::Report;
-use crate::record::analysis::problems::ProblemList;
-use crate::record::analysis::why;
-use crate::record::events::fact::FactLine;
-use crate::record::output::stores::Store;
-use crate::settings::Setting;
-use crate::util::report::Failure;
 
 /// The daemon's version, PID, host and trees.
 #[derive(Clone, Default)]
-pub(crate) struct About;
+pub struct About;
 
 impl Request for About {
     type Response = api::Daemon;
@@ -30,14 +30,14 @@ impl Request for About {
 
 /// The status of a child and of everything below it.
 #[derive(Clone, Default)]
-pub(crate) struct Status {
+pub struct Status {
     pub path: String,
     /// Whether rows leave out the keys that have their default.
     pub compact: bool,
 }
 
 impl Status {
-    pub(crate) fn of(path: &str) -> Status {
+    pub fn of(path: &str) -> Status {
         Status { path: path.to_owned(), ..Status::default() }
     }
 }
@@ -55,14 +55,14 @@ impl Request for Status {
 
 /// One child with its command, limits, last runs and last lines.
 #[derive(Clone, Default)]
-pub(crate) struct Show {
-    pub path: String,
+pub struct Show {
+    pub(crate) path: String,
     /// Whether to leave out the rows and the siblings, which take long to collect in a large tree.
-    pub brief: bool,
+    pub(crate) brief: bool,
 }
 
 impl Show {
-    pub(crate) fn of(path: &str) -> Show {
+    pub fn of(path: &str) -> Show {
         Show { path: path.to_owned(), ..Show::default() }
     }
 }
@@ -102,14 +102,14 @@ impl Request for Find {
 
 /// The explanation of a child's state.
 #[derive(Clone, Default)]
-pub(crate) struct Why {
+pub struct Why {
     pub path: String,
     /// The UTC offset of the times in the text, in seconds.
     pub zone: Option<i32>,
 }
 
 impl Why {
-    pub(crate) fn of(path: &str) -> Why {
+    pub fn of(path: &str) -> Why {
         Why { path: path.to_owned(), ..Why::default() }
     }
 }
@@ -127,12 +127,12 @@ impl Request for Why {
 
 /// Whether everything is up, and which paths are not.
 #[derive(Clone, Default)]
-pub(crate) struct Up {
-    pub path: String,
+pub struct Up {
+    pub(crate) path: String,
 }
 
 impl Up {
-    pub(crate) fn of(path: &str) -> Up {
+    pub fn of(path: &str) -> Up {
         Up { path: path.to_owned() }
     }
 }
@@ -150,7 +150,7 @@ impl Request for Up {
 
 /// Waits until everything is up, or something will not come up.
 #[derive(Clone, Default)]
-pub(crate) struct Wait {
+pub struct Wait {
     pub path: String,
     /// How long a failed service may take to be retried.
     pub retries_within: Option<Duration>,
@@ -173,7 +173,7 @@ impl Request for Wait {
 /// The recent events. With `follow`, the response is JSON lines instead, and continues with new
 /// events.
 #[derive(Clone, Default)]
-pub(crate) struct Events {
+pub struct Events {
     pub path: String,
     pub since: Option<u64>,
     /// How many of the last events are wanted.
@@ -182,7 +182,7 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) fn of(path: &str) -> Events {
+    pub fn of(path: &str) -> Events {
         Events { path: path.to_owned(), ..Events::default() }
     }
 }
@@ -202,13 +202,13 @@ impl Request for Events {
 
 /// One of the two output streams of a service.
 #[derive(Clone, Copy)]
-pub(crate) enum OutputStream {
+pub enum OutputStream {
     Stdout,
     Stderr,
 }
 
 impl OutputStream {
-    pub(crate) fn named(name: &str) -> Option<OutputStream> {
+    pub fn named(name: &str) -> Option<OutputStream> {
         [OutputStream::Stdout, OutputStream::Stderr].into_iter().find(|it| it.name() == name)
     }
 
@@ -222,7 +222,7 @@ impl OutputStream {
 
 /// The last lines of output. With `follow` or `file`, the response is JSON lines instead.
 #[derive(Clone, Default)]
-pub(crate) struct Logs {
+pub struct Logs {
     pub paths: Vec<String>,
     /// The number of lines, or with `file` of bytes. The default is 10.
     pub n: Option<usize>,
@@ -232,7 +232,7 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    pub(crate) fn of(path: &str) -> Logs {
+    pub fn of(path: &str) -> Logs {
         Logs { paths: vec![path.to_owned()], ..Logs::default() }
     }
 }
@@ -253,7 +253,7 @@ impl Request for Logs {
 
 /// Where the output of each service is stored.
 #[derive(Clone, Default)]
-pub(crate) struct LogStores {
+pub struct LogStores {
     pub paths: Vec<String>,
 }
 
@@ -270,7 +270,7 @@ impl Request for LogStores {
 
 /// The settings in effect, with their origins.
 #[derive(Clone, Default)]
-pub(crate) struct Settings;
+pub struct Settings;
 
 impl Request for Settings {
     type Response = Vec<Setting>;
@@ -284,7 +284,7 @@ impl Request for Settings {
 
 /// The open problems and the silences.
 #[derive(Clone, Default)]
-pub(crate) struct Problems;
+pub struct Problems;
 
 impl Request for Problems {
     type Response = ProblemList;
@@ -298,12 +298,12 @@ impl Request for Problems {
 
 /// The services that a stop, a restart or a crash of a child would interrupt.
 #[derive(Clone, Default)]
-pub(crate) struct Impact {
-    pub path: String,
+pub struct Impact {
+    pub(crate) path: String,
 }
 
 impl Impact {
-    pub(crate) fn of(path: &str) -> Impact {
+    pub fn of(path: &str) -> Impact {
         Impact { path: path.to_owned() }
     }
 }

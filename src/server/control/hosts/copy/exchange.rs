@@ -17,12 +17,12 @@ use nix::fcntl::{OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::sys::signal::kill;
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{Pid, UnlinkatFlags, geteuid, syncfs, unlinkat};
+use woodward_model::plan::files::STAGING_PREFIX;
+use woodward_model::safe_path::{self, Directory, NewDirectories};
 
 use super::{Replacement, below};
 use crate::control::api::ApiError;
 use crate::control::hosts::install::cannot_write;
-use crate::plan::files::STAGING_PREFIX;
-use crate::safe_path::{self, Directory, NewDirectories};
 
 /// More files than this are synced by syncing their whole file system, which is then faster.
 const MAX_SYNCED_SINGLY: usize = 200;

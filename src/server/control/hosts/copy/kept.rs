@@ -13,17 +13,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use woodward_host::os::attributes::Attributes;
+use woodward_model::plan::files::KEPT_DIRECTORY;
+use woodward_model::safe_path;
+use woodward_model::tree::named_files::{Checksum, Checksums};
+use woodward_model::util::atomic_file::{self, PRIVATE};
+use woodward_model::util::input;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::encoding::{from_path, to_path};
+use woodward_model::util::values::fnv1a;
 
 use super::Listing;
-use crate::os::attributes::Attributes;
-use crate::plan::files::KEPT_DIRECTORY;
-use crate::safe_path;
-use crate::tree::named_files::{Checksum, Checksums};
-use crate::util::atomic_file::{self, PRIVATE};
-use crate::util::input;
-use crate::util::sort::CollectMap;
-use crate::util::values::encoding::{from_path, to_path};
-use crate::util::values::fnv1a;
 
 /// How many states of a path are kept. A copy adds one, or two if the files have changed on this
 /// host.

@@ -20,23 +20,23 @@ use std::sync::Arc;
 
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use woodward_host::os::attributes::Attributes;
+use woodward_model::safe_path::Accept;
+use woodward_model::tree::named_files::{Digest, Found, LeftOut, hash_contents, walk};
+use woodward_model::util::input::limits::{COPY_SIZE, FILE_SIZE};
 
-use crate::os::attributes::Attributes;
-use crate::safe_path::Accept;
-use crate::tree::named_files::{Digest, Found, LeftOut, hash_contents, walk};
-use crate::util::input::limits::{COPY_SIZE, FILE_SIZE};
 pub(super) use exchange::Exchanged;
 pub(super) use kept::Kept;
 pub(super) use replacement::{Replacement, Replacements};
 
 /// The files and directories at and below a named path, which is itself the empty path.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub struct Listing {
     /// The mode of each file, and the hash of its contents.
     files: BTreeMap<PathBuf, (u32, u64)>,
     directories: BTreeMap<PathBuf, u32>,
     /// It is empty in a check, which needs only the hashes.
-    pub contents: Contents,
+    pub(crate) contents: Contents,
     /// The attributes that kept files had on this host. Another machine cannot supply them.
     #[serde(skip)]
     attributes: BTreeMap<PathBuf, Attributes>,
@@ -140,7 +140,7 @@ impl Listing {
     }
 
     /// Returns the digest that a daemon computes for these files.
-    pub(crate) fn digest(&self) -> u64 {
+    pub fn digest(&self) -> u64 {
         let mut digest = Digest::EMPTY;
         for (name, (mode, hash)) in &self.files {
             digest.add(name, *mode, *hash);

@@ -12,19 +12,20 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use woodward_host::os::attributes::Attributes;
+use woodward_model::plan::files::normalize;
+use woodward_model::safe_path;
+use woodward_model::tree::named_files::LeftOut;
+use woodward_model::util::input::limits::COPY_SIZE;
+use woodward_model::util::report::Code;
+use woodward_model::util::sort::CollectMap;
+use woodward_model::util::values::list_first;
+
 use super::exchange::{Exchanged, open_directory};
 use super::kept::Copied;
 use super::{Kept, Listing, Scan, below};
 use crate::control::api::ApiError;
 use crate::control::hosts::install::{cannot_write, real_path};
-use crate::os::attributes::Attributes;
-use crate::plan::files::normalize;
-use crate::safe_path;
-use crate::tree::named_files::LeftOut;
-use crate::util::input::limits::COPY_SIZE;
-use crate::util::report::Code;
-use crate::util::sort::CollectMap;
-use crate::util::values::list_first;
 
 /// How many changed files of a path the check names.
 const MAX_LISTED: usize = 10;

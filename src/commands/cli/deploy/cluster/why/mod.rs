@@ -1,24 +1,25 @@
 //! `woodward cluster why GROUP`: shows the events that put a group on its node, and why it is not
 //! on each other node.
 
+use woodward_host::os::clock;
+use woodward_host::record::events::fact::FactLine;
+use woodward_host::record::events::kinds::EventKind;
+use woodward_host::record::events::steady::steady;
+use woodward_host::record::events::typed::EventData;
+use woodward_host::record::format;
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::durations::{compact, tenths};
+use woodward_server::control::api::requests;
+use woodward_server::control::cluster::status::{ClusterStatus, Part};
+use woodward_server::control::target::Target;
+
 use super::{Connection, as_json};
-use crate::control::api::requests;
-use crate::control::cluster::status::{ClusterStatus, Part};
-use crate::control::target::Target;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
-use crate::record::events::kinds::EventKind;
-use crate::record::events::steady::steady;
-use crate::record::events::typed::EventData;
-use crate::record::format;
 use crate::ui::cluster::why_not_running;
 use crate::ui::style::{Style, WIDTH, paragraph, width};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::durations::{compact, tenths};
 
 /// Explain why a group runs on its current node
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The failover group
     group: String,
     /// Print JSON
@@ -42,7 +43,7 @@ struct Explanation<'a> {
 }
 
 /// Runs `cluster why`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let connection = Connection::find(&args.target)?;
     let group = connection.resolve_group(&args.group)?;
     let facts = steady(connection.get(requests::Events::default())?.unwrap_or_default());
@@ -118,7 +119,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
 
 /// Renders the explanation: a one-sentence answer, the events from cause to effect, the current
 /// state, and a line for each other node.
-pub fn page(
+pub(crate) fn page(
     status: &ClusterStatus,
     part: &Part,
     facts: &[FactLine],

@@ -6,19 +6,20 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::os::clock;
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::safe_path;
-use crate::tools::systemd::environment::is_copy_current;
-use crate::tools::systemd::systemctl::Manager;
-use crate::tree::service::environment_file;
-use crate::units::Scope;
-use crate::units::forecast::{Model, is_job};
-use crate::units::native::reserved_variables::PREFIX;
-use crate::units::private_environment;
-use crate::units::read::Loaded;
-use crate::util::report::Failure;
-use crate::util::sort::CollectMap;
+use woodward_formats::units::Scope;
+use woodward_formats::units::forecast::{Model, is_job};
+use woodward_formats::units::native::reserved_variables::PREFIX;
+use woodward_formats::units::private_environment;
+use woodward_formats::units::read::Loaded;
+use woodward_host::os::clock;
+use woodward_model::safe_path;
+use woodward_model::tree::service::environment_file;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
+
+use crate::systemd::environment::is_copy_current;
+use crate::systemd::systemctl::Manager;
 
 /// The variables that systemd or a shell wrapper gives a service, apart from those with one of
 /// [`ADDED_PREFIXES`].
@@ -132,7 +133,7 @@ fn has_other_values(
     wanted: &BTreeMap<String, String>,
     of_unit: &BTreeSet<String>,
 ) -> bool {
-    let running = crate::os::environment_of(pid);
+    let running = woodward_host::os::environment_of(pid);
     let is_missing = |(name, value): (&String, &String)| {
         !of_unit.contains(name) && running.get(name) != Some(value)
     };

@@ -4,9 +4,10 @@
 //! `reload-or-restart --marked` does not, but it acts on every marked unit of the host. So the
 //! marks of the other units are lifted for that one call.
 
-use crate::runtime::systemd::properties::UnitProperties;
-use crate::tools::systemd::systemctl::Manager;
-use crate::util::report::{Failure, print_stderr};
+use woodward_model::util::report::{Failure, print_stderr};
+use woodward_runtime::systemd::properties::UnitProperties;
+
+use crate::systemd::systemctl::Manager;
 
 const NEEDS_RESTART: &str = "needs-restart";
 

@@ -5,8 +5,8 @@
 //! puts the prediction into order, `report` prints it, `steps` carries it out, and `startup` gets
 //! the verdict.
 //!
-//! Inside the units, `tools/systemd/admission/trial.rs` parks a bad release. For a package,
-//! `tools/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs`
+//! Inside the units, `commands/systemd/admission/trial.rs` parks a bad release. For a package,
+//! `commands/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs`
 //! turns them into a variable, so that a changed file changes the service.
 
 mod environment_files;
@@ -25,19 +25,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use woodward_engine::spec::Tree;
+use woodward_formats::units::Scope;
+use woodward_formats::units::forecast::{Because, Forecast, What, forecast_with_pending};
+use woodward_formats::units::supervised::has_migration;
+use woodward_host::record::format::is_within;
+use woodward_host::record::state::ChildState;
+use woodward_host::record::view::State;
+use woodward_model::util::report::Failure;
+use woodward_model::util::sort::CollectMap;
+use woodward_runtime::systemd::properties::ActiveState;
 
-use crate::record::format::is_within;
-use crate::record::state::ChildState;
-use crate::record::view::State;
-use crate::runtime::systemd::properties::ActiveState;
-use crate::tools::systemd::installed::{Installed, Role, UnitTexts, instances};
-use crate::tools::systemd::systemctl::Manager;
-use crate::tools::systemd::{claim, enablement};
-use crate::units::Scope;
-use crate::units::forecast::{Because, Forecast, What, forecast_with_pending};
-use crate::units::supervised::has_migration;
-use crate::util::report::Failure;
-use crate::util::sort::CollectMap;
+use crate::systemd::installed::{Installed, Role, UnitTexts, instances};
+use crate::systemd::systemctl::Manager;
+use crate::systemd::{claim, enablement};
 pub(super) use progress::Progress;
 use recovery::Recovery;
 use stages::Stage;

@@ -7,15 +7,15 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use woodward_formats::units::Scope;
+use woodward_model::util::atomic_file;
+use woodward_model::util::report::Failure;
+use woodward_runtime::systemd::properties::UnitProperties;
 
 use super::Names;
-use crate::runtime::systemd::properties::UnitProperties;
-use crate::tools::systemd::admission::trial;
-use crate::tools::systemd::installed::{UnitTexts, runtime_directory};
-use crate::tools::systemd::unit_dir::file_error;
-use crate::units::Scope;
-use crate::util::atomic_file;
-use crate::util::report::Failure;
+use crate::systemd::admission::trial;
+use crate::systemd::installed::{UnitTexts, runtime_directory};
+use crate::systemd::unit_dir::file_error;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -7,13 +7,14 @@
 use std::collections::HashMap;
 use std::iter::successors;
 
+use woodward_formats::units::forecast::differing;
+use woodward_host::record::format::{is_within, parent};
+use woodward_host::record::state::{Cause, ChildState};
+use woodward_host::record::view::State;
+use woodward_model::plan::ChildPath;
+
 use super::{Change, Extent, Names};
-use crate::plan::ChildPath;
-use crate::record::format::{is_within, parent};
-use crate::record::state::{Cause, ChildState};
-use crate::record::view::State;
-use crate::tools::systemd::installed::{Node, Role};
-use crate::units::forecast::differing;
+use crate::systemd::installed::{Node, Role};
 
 #[derive(Default)]
 pub(super) struct Recovery {

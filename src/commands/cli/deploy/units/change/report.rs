@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use woodward_formats::units::forecast::{Because, Model, UnitChange, What};
+use woodward_model::plan::files;
+use woodward_model::tree::packaged::DIGEST_VARIABLE;
+use woodward_model::util::layout::{self, Column};
+use woodward_model::util::report::{Code, Failure};
 
 use super::Change;
-use crate::plan::files;
-use crate::tree::packaged::DIGEST_VARIABLE;
-use crate::units::forecast::{Because, Model, UnitChange, What};
-use crate::util::layout::{self, Column};
-use crate::util::report::{Code, Failure};
 
 /// The predicted effect on one unit.
 #[derive(Serialize)]

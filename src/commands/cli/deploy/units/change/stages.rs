@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_formats::units::forecast::Model;
+use woodward_formats::units::native::followers::RESTART_WITH;
+use woodward_host::record::view::State;
+
 use super::{Change, Names};
-use crate::record::view::State;
-use crate::tools::systemd::installed::{Node, Role};
-use crate::units::forecast::Model;
-use crate::units::native::followers::RESTART_WITH;
+use crate::systemd::installed::{Node, Role};
 
 /// The keys through which the start or restart of one unit also starts or restarts another.
 const TIES: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", "Wants", RESTART_WITH];

@@ -4,15 +4,18 @@
 use std::process::Command;
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_host::record::format::printable;
+use woodward_host::record::view::State;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_runtime::verdict::waiting::describe;
+use woodward_runtime::verdict::{
+    GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict,
+};
+
 use super::{Change, Names};
-use crate::os::clock;
-use crate::record::format::printable;
-use crate::record::view::State;
-use crate::runtime::verdict::waiting::describe;
-use crate::runtime::verdict::{GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict};
-use crate::tools::operations::wait::WaitMonitor;
-use crate::tools::systemd::installed::{Node, Role};
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::operations::wait::WaitMonitor;
+use crate::systemd::installed::{Node, Role};
 
 /// The time that the admission command gets to park a service that has failed its trial.
 const PARKING_TIME: Duration = Duration::from_millis(500);

@@ -13,17 +13,18 @@
 //! 7. Have the other supervised units apply the tree file.
 //! 8. Repeat steps 5 to 7 for each further [stage](super::stages), and get the final verdict.
 
+use woodward_formats::units::forecast::What;
+use woodward_formats::units::native::followers::link_name;
+use woodward_host::record::format::is_within;
+use woodward_model::util::report::Failure;
+use woodward_runtime::verdict::Proof;
+
 use super::stages::Stage;
 use super::supervised::Supervised;
 use super::{Change, Extent, Names, marks};
-use crate::record::format::is_within;
-use crate::runtime::verdict::Proof;
-use crate::tools::operations::wait::WaitMonitor;
-use crate::tools::systemd::installed::{Node, Role, forget_units};
-use crate::tools::systemd::{environment, needrestart};
-use crate::units::forecast::What;
-use crate::units::native::followers::link_name;
-use crate::util::report::Failure;
+use crate::operations::wait::WaitMonitor;
+use crate::systemd::installed::{Node, Role, forget_units};
+use crate::systemd::{environment, needrestart};
 
 impl Change<'_> {
     /// Records what has to be done. From then on, the old files are no longer needed for a

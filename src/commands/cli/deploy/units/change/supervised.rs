@@ -3,18 +3,19 @@
 
 use std::path::Path;
 
+use woodward_formats::units::read::Loaded;
+use woodward_formats::units::supervised::RunCommand;
+use woodward_host::record::format::printable;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_runtime::apply::What;
+use woodward_server::control::api::{Command, Forecast, Step, requests};
+use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::daemon::trees::{absolute, through_links};
+
 use crate::cli::running::apply::pending_changes;
-use crate::control::api::{Command, Forecast, Step, requests};
-use crate::control::client::{Client, Endpoint};
-use crate::daemon::trees::{absolute, through_links};
-use crate::plan::ChildPath;
-use crate::record::format::printable;
-use crate::runtime::apply::What;
-use crate::tools::systemd::installed::daemon_of;
-use crate::tools::systemd::systemctl::Manager;
-use crate::units::read::Loaded;
-use crate::units::supervised::RunCommand;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::systemd::installed::daemon_of;
+use crate::systemd::systemctl::Manager;
 
 /// A running supervised unit whose daemon applies the tree file.
 pub(super) struct Supervised {

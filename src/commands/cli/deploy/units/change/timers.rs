@@ -8,12 +8,13 @@
 use std::fs;
 use std::path::PathBuf;
 
+use woodward_formats::units::Scope;
+use woodward_formats::units::forecast::differing;
+use woodward_model::util::report::Failure;
+
 use super::Change;
-use crate::tools::systemd::boot_unit;
-use crate::tools::systemd::installed::runtime_directory;
-use crate::units::Scope;
-use crate::units::forecast::differing;
-use crate::util::report::Failure;
+use crate::systemd::boot_unit;
+use crate::systemd::installed::runtime_directory;
 
 impl Change<'_> {
     /// Returns the timers that were armed, and whose schedule changes.

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use woodward_host::os::clock;
+use woodward_model::util::report::Failure;
+use woodward_runtime::systemd::properties::{ActiveState, UnitProperties};
+use woodward_server::control::client::Client;
+
 use super::Names;
-use crate::control::client::Client;
-use crate::os::clock;
-use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
-use crate::tools::systemd::installed::{Installed, Role};
-use crate::tools::systemd::systemctl::Manager;
-use crate::util::report::Failure;
+use crate::systemd::installed::{Installed, Role};
+use crate::systemd::systemctl::Manager;
 
 const PROPERTIES: &str = "ActiveState,SubState,MainPID,NRestarts,StatusText,InvocationID,Markers";
 /// The longest wait. A decision normally takes a fraction of a second.

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::os::procfs;
-use crate::safe_path;
-use crate::units::read::Host;
-use crate::units::read::import::Manager;
-use crate::units::{Release, Scope};
-use crate::util::sort::CollectMap;
+use woodward_formats::units::read::Host;
+use woodward_formats::units::read::import::Manager;
+use woodward_formats::units::{Release, Scope};
+use woodward_host::os::procfs;
+use woodward_model::safe_path;
+use woodward_model::util::sort::CollectMap;
 
 /// Returns the specifier values and the locale of this host, for the system manager or the caller's
 /// user manager.
-pub fn read(scope: Scope, release: Release) -> Host {
+pub(crate) fn read(scope: Scope, release: Release) -> Host {
     let mut host = Host::default();
     if let Some(program) =
         std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned))
@@ -61,7 +61,7 @@ pub fn read(scope: Scope, release: Release) -> Host {
 
 /// Returns the system manager or the caller's user manager, as systemd-system.conf(5) configures
 /// it.
-pub fn manager(scope: Scope, host: &Host) -> Manager {
+pub(crate) fn manager(scope: Scope, host: &Host) -> Manager {
     let is_user = scope == Scope::User;
     let name = if is_user { "user" } else { "system" };
     let mut roots = vec!["/usr/lib", "/usr/local/lib", "/run", "/etc"];

@@ -6,12 +6,13 @@ mod host;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use woodward_formats::units::read::import::{self, Imported, UNWRITTEN};
+use woodward_model::tree::{self, Files};
+use woodward_model::util::diagnostic::Severity;
+use woodward_model::util::report::{self, Code, Failure, print_stderr_raw};
+
 use crate::cli::develop::import::{Obstacles, write_tree};
-use crate::tools::systemd::search_path::UnitSelection;
-use crate::tree::{self, Files};
-use crate::units::read::import::{self, Imported, UNWRITTEN};
-use crate::util::diagnostic::Severity;
-use crate::util::report::{self, Code, Failure, print_stderr_raw};
+use crate::systemd::search_path::UnitSelection;
 
 /// Convert existing systemd units to a tree
 ///
@@ -19,7 +20,7 @@ use crate::util::report::{self, Code, Failure, print_stderr_raw};
 /// tree. The exit status is 0 only if there are none, and no enabled service waits
 /// for one that does not start.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     named: UnitSelection,
     /// Tree file to write [default: standard output]
@@ -31,7 +32,7 @@ pub struct Args {
 }
 
 /// Runs `woodward units import`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     let mut graph = args.named.read()?;
     graph.host = host::read(args.named.scope(), graph.release);
     let manager = host::manager(args.named.scope(), &graph.host);

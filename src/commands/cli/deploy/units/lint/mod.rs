@@ -3,12 +3,12 @@
 mod verify;
 
 use serde::Serialize;
+use woodward_formats::units::read::lint::{self, Finding, Level};
+use woodward_model::util::report::{self, Code, Failure};
+use woodward_model::util::values::pluralize;
 
-use crate::tools::systemd::search_path::UnitSelection;
+use crate::systemd::search_path::UnitSelection;
 use crate::ui::style::indented;
-use crate::units::read::lint::{self, Finding, Level};
-use crate::util::report::{self, Code, Failure};
-use crate::util::values::pluralize;
 
 /// Check systemd units for common mistakes
 ///
@@ -16,7 +16,7 @@ use crate::util::values::pluralize;
 /// systemd ignores or rejects something. A warning means that a service stays down
 /// or something is lost. A note means that the unit works, but not as it appears to.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     named: UnitSelection,
     /// Treat warnings as errors (exit 78)
@@ -48,7 +48,7 @@ struct Row<'f> {
 }
 
 /// Runs `woodward units lint`.
-pub fn run(args: &Args) -> Result<Code, Failure> {
+pub(crate) fn run(args: &Args) -> Result<Code, Failure> {
     if args.pitfalls {
         report::print(&format_pitfalls());
         return Ok(Code::Done);
@@ -82,7 +82,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 }
 
 /// Counts the findings by level, as in `1 error, 2 warnings`.
-pub fn summary(found: &[Finding]) -> String {
+pub(crate) fn summary(found: &[Finding]) -> String {
     let levels = [Level::Error, Level::Warning, Level::Note].map(|level| {
         let n = found.iter().filter(|finding| finding.pitfall.level == level).count();
         (n > 0).then(|| format!("{n} {level}{}", if n == 1 { "" } else { "s" }))
@@ -106,7 +106,7 @@ fn row(finding: &Finding) -> Row<'_> {
             .said
             .excerpt
             .as_ref()
-            .map(|(line, _)| crate::util::secrets::hide_in_place(line)),
+            .map(|(line, _)| woodward_model::util::secrets::hide_in_place(line)),
     }
 }
 

@@ -10,9 +10,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::units::Scope;
-use crate::units::read::UnitGraph;
-use crate::units::read::lint::{Finding, verifier};
+use woodward_formats::units::Scope;
+use woodward_formats::units::read::UnitGraph;
+use woodward_formats::units::read::lint::{Finding, verifier};
 
 /// The directories of the units that are installed on this host.
 const INSTALLED_DIRS: &[&str] =
@@ -20,8 +20,8 @@ const INSTALLED_DIRS: &[&str] =
 
 /// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none
 /// if the tool is missing or this host's release is not the target release.
-pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
-    if crate::tools::systemd::systemctl::host_release() != graph.release {
+pub(crate) fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
+    if crate::systemd::systemctl::host_release() != graph.release {
         return Vec::new();
     }
     let mut names: BTreeMap<PathBuf, String> = BTreeMap::new();

@@ -4,16 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use woodward_model::tree::describe_io_error;
+use woodward_model::tree::service::environment_file::values_of;
+
 use super::super::environment_file;
 use super::{Assignment, ServiceImporter};
-use crate::tree::describe_io_error;
-use crate::tree::service::environment_file::values_of;
 use crate::units::native::reserved_variables::PREFIX;
 use crate::units::private_environment;
 
 /// The environment files of one service.
 #[derive(Default)]
-pub struct EnvironmentFiles {
+pub(crate) struct EnvironmentFiles {
     /// The entries of `environment_file`.
     pub entries: Vec<String>,
     /// The variables that systemd reads from the files now.

@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use woodward_engine::spec::Status;
+use woodward_model::tree::syntax::write::{list, string, table};
+use woodward_model::util::values::durations::show;
+use woodward_model::util::values::quantities::signal_name;
 
 use super::super::graph::{RESTARTS, Service, TYPES, Unit, UnitGraph};
 use super::super::host::OF_ONE_HOST;
@@ -20,17 +23,14 @@ use super::super::values::{self, INFINITY};
 use super::command::Variables;
 use super::ledger::{INVALID, KeyLedger, no_equivalent};
 use super::{Manager, accepted, relations};
-use crate::tree::syntax::write::{list, string, table};
 use crate::units::service::{KEEPS_DAEMON, stop_process_group};
-use crate::util::values::durations::show;
-use crate::util::values::quantities::signal_name;
-pub use process::rlimit;
+pub(crate) use process::rlimit;
 
 /// The signals that systemd treats as a clean exit.
-pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
+pub(crate) const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 
 /// Converts one service unit to the keys of a worker.
-pub struct ServiceImporter<'s> {
+pub(crate) struct ServiceImporter<'s> {
     /// The graph of all units.
     pub graph: &'s UnitGraph,
     /// The index of this service in the graph.

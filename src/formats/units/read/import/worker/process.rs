@@ -3,17 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use woodward_model::plan::credentials;
+use woodward_model::plan::sandbox::CAPABILITIES;
+use woodward_model::plan::scheduling::{CpuScheduling, IoScheduling};
+use woodward_model::tree::syntax::write::{list, string, table};
+use woodward_model::util::values::quantities;
+
 use super::super::ledger::INVALID;
 use super::super::{Left, socket};
 use super::run::DIRECTORIES;
 use super::{Assignment, ServiceImporter};
-use crate::plan::credentials;
-use crate::plan::sandbox::CAPABILITIES;
-use crate::plan::scheduling::{CpuScheduling, IoScheduling};
-use crate::tree::syntax::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
-use crate::util::values::quantities;
 
 impl ServiceImporter<'_> {
     pub(super) fn import_identity(&mut self) {
@@ -473,7 +474,7 @@ impl ServiceImporter<'_> {
 }
 
 /// Converts the value of the resource limit `name`, such as `nofile`.
-pub fn rlimit(name: &str, value: &str) -> Option<String> {
+pub(crate) fn rlimit(name: &str, value: &str) -> Option<String> {
     let one = |text: &str| match (name, values::size(text)) {
         (_, Some(u64::MAX)) => Some("infinity".to_owned()),
         _ if text.parse::<u64>().is_ok() => Some(text.to_owned()),

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use woodward_model::tree::syntax::write::{list, string, table};
+use woodward_model::util::values::durations::show;
+use woodward_model::util::values::quantities::signal_name;
+
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
 use super::super::{socket, timer};
 use super::{Assignment, ServiceImporter};
-use crate::tree::syntax::write::{list, string, table};
 use crate::units::escape;
 use crate::units::native::UP;
 use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
 use crate::units::service::{split_stop_wait, without_pipe};
-use crate::util::values::durations::show;
-use crate::util::values::quantities::signal_name;
 
 /// The variables that are always set by someone else too. At start there is no way to tell whether
 /// an environment file set them, so they cannot be imported as defaults.
@@ -22,7 +23,7 @@ const PRESET_VARIABLES: &[&str] = &["PATH", "HOME", "USER", "LOGNAME", "SHELL", 
 
 /// The directories that systemd creates: the key, the specifier of the parent, and the variable
 /// that holds their paths.
-pub const DIRECTORIES: &[(&str, &str, &str)] = &[
+pub(crate) const DIRECTORIES: &[(&str, &str, &str)] = &[
     ("RuntimeDirectory", "%t", "RUNTIME_DIRECTORY"),
     ("StateDirectory", "%S", "STATE_DIRECTORY"),
     ("CacheDirectory", "%C", "CACHE_DIRECTORY"),

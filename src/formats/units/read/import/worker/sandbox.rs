@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use woodward_model::tree::syntax::write::list;
+
 use super::ServiceImporter;
-use crate::tree::syntax::write::list;
 use crate::units::read::values;
 
 const NOTHING: &[&str] = &[];

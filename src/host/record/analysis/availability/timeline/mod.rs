@@ -29,8 +29,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use woodward_engine::ByApply;
+use woodward_model::plan::ChildPath;
 
-use crate::plan::ChildPath;
 use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -91,7 +91,7 @@ pub(super) struct Span {
 }
 
 /// The timelines of all services.
-pub(crate) struct Timelines {
+pub struct Timelines {
     /// The time of the first event, or the end of the timelines if that is earlier.
     pub(super) begin: u64,
     /// The paths of all supervisors and services, in order of first appearance.
@@ -107,12 +107,7 @@ pub(crate) struct Timelines {
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is
 /// running, so the state after the last event still applies. `rows` are those that are stored
 /// beside the history.
-pub(crate) fn build(
-    facts: &[FactLine],
-    rows: Option<&LastRows>,
-    now: u64,
-    live: bool,
-) -> Timelines {
+pub fn build(facts: &[FactLine], rows: Option<&LastRows>, now: u64, live: bool) -> Timelines {
     let begin = facts.first().map_or(now, |fact| fact.at);
     let stored = StoredStates::new(rows, begin);
 

@@ -5,8 +5,9 @@ use std::collections::{HashMap, HashSet};
 use std::iter::successors;
 use std::sync::Arc;
 
+use woodward_model::plan::ChildPath;
+
 use super::{Cause, Condition, TimelineBuilder, Track, new_cause};
-use crate::plan::ChildPath;
 use crate::record::state::last_rows::{LastRow, LastRows};
 use crate::record::state::{self, Wanted};
 use crate::record::view::{Kind, State};

@@ -1,8 +1,9 @@
 //! Builds the incidents of woodward itself, its host and its cluster.
 
+use woodward_model::plan::ChildPath;
+
 use super::super::window::is_from_engine;
 use super::{Builder, Draft, Escalation, Kind, MAX_ESCALATIONS, Outcome, QUIET_TIME, push_limited};
-use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::{self, EventKind, Weight};
 use crate::record::events::typed::EventData;

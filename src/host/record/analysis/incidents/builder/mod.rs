@@ -14,9 +14,10 @@ use std::ops::Bound;
 
 use woodward_engine::ByApply;
 use woodward_engine::spec::Exhausted;
+use woodward_model::plan::ChildPath;
+use woodward_model::util::sort::StableSort;
 
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
-use crate::plan::ChildPath;
 use crate::record::Who;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -25,7 +26,6 @@ use crate::record::events::typed::{EventData, RevisionCause};
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
 use crate::record::view::{self, State};
-use crate::util::sort::StableSort;
 
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A
 /// command that was given at most this long before a failure is listed with the failure.

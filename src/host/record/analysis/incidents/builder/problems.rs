@@ -6,8 +6,9 @@
 use std::collections::HashSet;
 use std::ops::Bound;
 
+use woodward_model::plan::ChildPath;
+
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
-use crate::plan::ChildPath;
 use crate::record::analysis::condition::ProblemKind;
 use crate::record::analysis::problems::OpenProblem;
 use crate::record::events::fact::FactLine;

@@ -16,14 +16,14 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
+use woodward_host::net::http::{self, Connection};
+use woodward_host::net::tls::Tls;
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::{ACCEPT, Member, Pool, RETRY_DELAY};
 use crate::cluster::store::etcd::fault::{MemberFault, invalid_response};
 use crate::cluster::store::etcd::gateway::{RANGE, RangeResponse, STATUS};
-use crate::net::http::{self, Connection};
-use crate::net::tls::Tls;
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// The maximum number of idle connections in each pool.
 const MAX_IDLE: usize = 2;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
+use woodward_model::util::sync::Locked;
+use woodward_model::util::task::spawn;
 
 use super::{Deadlines, LOGIN_TIMEOUT, Member, Pool, RETRY_DELAY};
 use crate::cluster::store::etcd::credentials::Login;
 use crate::cluster::store::etcd::fault::{MemberFault, RequestError};
 use crate::cluster::store::etcd::gateway::{self, ErrorResponse, LoginResponse, Unchecked};
-use crate::util::sync::Locked;
-use crate::util::task::spawn;
 
 /// A login that etcd refused.
 #[derive(Clone)]
@@ -124,7 +124,7 @@ impl Member {
             }
             Ok(_) => Err(MemberFault::refused(false, "the login response contains no token")),
             Err(RequestError::Etcd(problem)) if problem.is_auth_disabled() => {
-                tracing::warn!(member = %self.name, "a login is configured, but etcd has authentication disabled");
+                tracing::warn!(target: "woodward::cluster::store::etcd::member::login", member = %self.name, "a login is configured, but etcd has authentication disabled");
                 Ok(None)
             }
             Err(refusal) => {

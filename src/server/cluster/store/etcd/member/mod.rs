@@ -13,6 +13,9 @@ use hyper::body::{Bytes, Incoming};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
+use woodward_host::net::http::{self, Connection, Place};
+use woodward_host::net::tls::Tls;
+use woodward_model::util::sync::Locked;
 
 use self::login::RefusedLogin;
 use super::Common;
@@ -21,9 +24,6 @@ use super::gateway::{
     self, HasHeader, Header, RANGE, RangeResponse, STATUS, Status, TXN, Unchecked, is_full,
 };
 use crate::cluster::store::Seat;
-use crate::net::http::{self, Connection, Place};
-use crate::net::tls::Tls;
-use crate::util::sync::Locked;
 
 /// The delay before a refused login or a name lookup is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -185,10 +185,10 @@ impl Member {
             // The member works, and the caller knows whether the keys are needed.
             Some(fault) if is_for_keys && fault.why.ends_with(gateway::ACCESS_ADVICE) => {}
             Some(fault) if fault.differs_from(before.as_ref()) => {
-                tracing::warn!(member = %self.name, why = %fault.why, "an etcd member cannot be used");
+                tracing::warn!(target: "woodward::cluster::store::etcd::member", member = %self.name, why = %fault.why, "an etcd member cannot be used");
             }
             None if before.is_some() => {
-                tracing::info!(member = %self.name, "an etcd member can be used again");
+                tracing::info!(target: "woodward::cluster::store::etcd::member", member = %self.name, "an etcd member can be used again");
             }
             _ => {}
         }

@@ -9,12 +9,12 @@ use hyper::{Method, StatusCode};
 use serde_json::Value as Json;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
+use woodward_host::net::http;
+use woodward_model::util::sync::Locked;
 
 use super::{Member, Pool};
 use crate::cluster::store::etcd::fault::MemberFault;
 use crate::cluster::store::etcd::gateway::{STATUS, Unchecked};
-use crate::net::http;
-use crate::util::sync::Locked;
 
 /// How long the quota is used before it is read again. Only the metrics show it, and they are
 /// costly.

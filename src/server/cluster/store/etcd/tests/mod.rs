@@ -10,13 +10,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::cluster::{Answer, Key, Timing, Transaction, Value, Write};
+use woodward_model::util::sync::Locked;
 
 use super::fault::MemberFault;
 use super::gateway::{RANGE, base64};
 use super::member::LOGIN_TIMEOUT;
 use super::{Etcd, Settings, User};
 use crate::cluster::store::{Store, StoreError, Watched};
-use crate::util::sync::Locked;
 
 /// How a fake server responds to a request.
 enum Reply {

@@ -3,8 +3,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use woodward_model::util::sync::Locked;
+
 use super::*;
-use crate::util::sync::Locked;
 
 /// Retries until the cluster state can be read.
 async fn wait_until_readable(store: &Etcd) {
@@ -97,10 +98,10 @@ mod certificates {
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
     use tokio_rustls::rustls::server::WebPkiClientVerifier;
     use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+    use woodward_host::net::tls::Files;
 
     use super::*;
     use crate::cluster::store::etcd::credentials;
-    use crate::net::tls::Files;
 
     #[allow(clippy::disallowed_methods, reason = "a test starts a program")]
     fn openssl(dir: &Path, args: &str) {
