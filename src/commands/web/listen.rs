@@ -28,7 +28,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_PER_ADDRESS: u64 = 4096;
 
 /// The open connections of each address, and under `None` those of all addresses.
-static CONNECTIONS: Quota<Option<IpAddr>> = Quota::new();
+static CONNECTIONS: Quota<Option<IpAddr>> = Quota::empty();
 
 /// A connection, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}

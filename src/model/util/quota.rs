@@ -24,7 +24,7 @@ pub struct Ticket<K: Ord + 'static> {
 }
 
 impl<K: Ord + Copy> Quota<K> {
-    pub const fn new() -> Quota<K> {
+    pub const fn empty() -> Quota<K> {
         Quota(Mutex::new(BTreeMap::new()))
     }
 
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn each_key_has_its_own_limit_and_a_dropped_ticket_is_free_again() {
-        static QUOTA: Quota<u8> = Quota::new();
+        static QUOTA: Quota<u8> = Quota::empty();
         let mut tickets: Vec<_> = (0..5).filter_map(|_| QUOTA.take(1, 2)).collect();
         assert_eq!(tickets.len(), 2);
         assert!(QUOTA.take(2, 2).is_some());

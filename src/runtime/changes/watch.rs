@@ -224,7 +224,7 @@ impl Changes {
             self.runtime.wait_for_new_view(0).await;
         }
 
-        let mut announcer = Announcer::new();
+        let mut announcer = Announcer::start();
         let mut needs_unfinished = includes_unfinished;
         let mut has_run = false;
         let earlier_roll = self.cancelled_roll(tree);

@@ -16,7 +16,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn new() -> Fixture {
+    pub fn start() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let places = Places::new(dir.path().join("run"), None);
         let record = Record::open(

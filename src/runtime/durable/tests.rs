@@ -19,7 +19,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_failed_write_is_a_problem_until_a_retry_has_stored_the_latest_contents() {
-    let bed = Fixture::new();
+    let bed = Fixture::start();
     fs::create_dir(bed.path("a.new")).unwrap();
     bed.store("a.json", r#"{"n":1}"#).await.unwrap_err();
     bed.store("a.json", r#"{"n":2}"#).await.unwrap_err();
@@ -33,7 +33,7 @@ async fn a_failed_write_is_a_problem_until_a_retry_has_stored_the_latest_content
 
 #[tokio::test]
 async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
-    let bed = Fixture::new();
+    let bed = Fixture::start();
     bed.store("state/t/a.json", "{}").await.unwrap();
     // The file appears before its directory is synced, and that sync would fail after the next
     // fault.
@@ -54,7 +54,7 @@ async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
 
 #[tokio::test]
 async fn a_released_file_and_the_version_of_another_daemon_are_left_alone() {
-    let bed = Fixture::new();
+    let bed = Fixture::start();
     // A fork in another test can keep a written file open. Through a link, its late close is not
     // seen as an edit.
     let replace = |name: &str, json: &str| {
@@ -78,7 +78,7 @@ async fn a_released_file_and_the_version_of_another_daemon_are_left_alone() {
 
 #[tokio::test]
 async fn a_file_that_could_not_be_read_is_never_overwritten() {
-    let bed = Fixture::new();
+    let bed = Fixture::start();
     for (json, aside) in [(r#"{"a":"x"}"#, "a.json.damaged"), (r#"{"a":"y"}"#, "a.json.damaged.2")]
     {
         fs::write(bed.path("a.json"), json).unwrap();
@@ -94,7 +94,7 @@ async fn a_file_that_could_not_be_read_is_never_overwritten() {
 
 #[tokio::test]
 async fn a_write_that_hangs_is_a_problem_and_blocks_nothing() {
-    let bed = Fixture::new();
+    let bed = Fixture::start();
     // The writer reads a file before it replaces it, and opening a pipe waits for its other end.
     nix::unistd::mkfifo(&bed.path("a.json"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     assert!(bed.store("a.json", "{}").await.unwrap_err().contains("does not respond"));

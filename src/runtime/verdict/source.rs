@@ -104,7 +104,7 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    pub fn new() -> Announcer {
+    pub fn start() -> Announcer {
         Announcer { quiet_until: Instant::now() + QUIET_TIME, announced: None }
     }
 

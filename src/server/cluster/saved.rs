@@ -215,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {
-        let bed = Fixture::new();
+        let bed = Fixture::start();
         let keeper = i32::try_from(std::process::id()).expect("a process id");
         let mut file = SavedFile::new(bed.path("cluster.json"));
         let of = |groups| Saved {

@@ -93,7 +93,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {
-        let bed = Fixture::new();
+        let bed = Fixture::start();
         let copy = bed.path("copy.json");
         let load = |has_lease| {
             StopsFile::load(

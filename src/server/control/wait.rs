@@ -70,7 +70,7 @@ pub(super) async fn wait(
         judge(&top, daemon.uptimes(proof, &top), request.retries_within.unwrap_or_default());
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
-        let mut announcer = Announcer::new();
+        let mut announcer = Announcer::start();
         let (path, problem) = loop {
             let (awaited, mut wake) = match daemon.assess(&mut judge, &top).await {
                 (Verdict::Met, _) => break (top.clone(), None),

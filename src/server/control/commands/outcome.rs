@@ -219,7 +219,7 @@ impl Follower<'_> {
 
     async fn follow_judge(&mut self, mut request: Request, judge: &mut Judge, top: &str) -> Ending {
         let CommandTask { daemon, path, sender, .. } = self.task;
-        let mut announcer = Announcer::new();
+        let mut announcer = Announcer::start();
         let checks_ports = judge.goal.target == Target::Up;
         let ports = if checks_ports { daemon.begin_port_check(path) } else { None };
 

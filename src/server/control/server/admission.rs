@@ -39,7 +39,7 @@ const MAX_REFUSALS: u64 = 8;
 /// The number of connections that root and the daemon's own user get when descriptors are scarce.
 const MAX_IN_RESERVE: u64 = 4;
 
-static CONNECTIONS: Quota<Holder> = Quota::new();
+static CONNECTIONS: Quota<Holder> = Quota::empty();
 
 /// What a connection is counted for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -170,6 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[allow(clippy::disallowed_methods, reason = "this test starts a program")]
     fn a_value_that_is_not_utf8_is_compared_by_its_bytes() {
         let mut child = Command::new("/bin/cat")
             .env_clear()
