@@ -6,7 +6,11 @@
 //!
 //! The crate is internal to woodward, and any release may change it.
 
-#![allow(missing_docs, reason = "most items are public only for the other crates of woodward")]
+#![allow(
+    missing_docs,
+    rustdoc::private_intra_doc_links,
+    reason = "most items are public only for the other crates of woodward"
+)]
 // These macros panic when the write fails, for example on a full disk.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 // A build without some feature leaves out the only users of much shared code.
