@@ -184,7 +184,8 @@ mod tests {
             REQUEST_HEADERS,
             REQUEST_BODY,
         ];
-        let declared = include_str!("limits.rs").lines().filter(|line| line.starts_with("pub"));
+        let lines = include_str!("limits.rs").lines().map(str::trim_start);
+        let declared = lines.filter(|line| line.starts_with("pub"));
         assert_eq!(declared.filter(|line| line.contains(": Limit = ")).count(), input.len());
 
         let running = [
