@@ -740,7 +740,6 @@ pub enum ProcessEvent {
 #[derive(Debug, thiserror::Error)]
 pub enum SpawnError {
     /// The program does not exist.
-    #[error("{program}: not found in {searched}")]
     NotFound {
         /// The program as it is written in the command.
         program: String,
@@ -748,13 +747,11 @@ pub enum SpawnError {
         searched: String,
     },
     /// The program exists but cannot be executed.
-    #[error("{program}: not executable")]
     NotExecutable {
         /// The program as it is written in the command.
         program: String,
     },
     /// The program's interpreter does not exist.
-    #[error("{program}: its interpreter {interpreter} was not found")]
     NoInterpreter {
         /// The program as it is written in the command.
         program: String,
@@ -762,22 +759,52 @@ pub enum SpawnError {
         interpreter: String,
     },
     /// The user does not exist.
-    #[error("user {0}: not known on this host")]
     NoUser(String),
     /// The group does not exist.
-    #[error("group {0}: not known on this host")]
     NoGroup(String),
     /// The service belongs to a failover group, and this node's lease has expired or has not begun.
-    #[error("this node may not run the service: the node's failover lease has expired")]
     NoRight,
     /// The clone failed, or a step between clone and exec.
-    #[error("{step}: {source}")]
     Step {
         /// The step that failed, such as `working directory /srv/x`.
         step: String,
         /// The operating system's error.
         source: std::io::Error,
     },
+}
+
+impl SpawnError {
+    /// Returns the two parts of the message: the program, account or step, and what is wrong.
+    pub fn parts(&self) -> (Option<String>, String) {
+        let unknown = || "not known on this host".to_owned();
+        let (subject, problem) = match self {
+            SpawnError::NotFound { program, searched } => {
+                (program.clone(), format!("not found in {searched}"))
+            }
+            SpawnError::NotExecutable { program } => (program.clone(), "not executable".to_owned()),
+            SpawnError::NoInterpreter { program, interpreter } => {
+                (program.clone(), format!("its interpreter {interpreter} was not found"))
+            }
+            SpawnError::NoUser(user) => (format!("user {user}"), unknown()),
+            SpawnError::NoGroup(group) => (format!("group {group}"), unknown()),
+            SpawnError::Step { step, source } => (step.clone(), source.to_string()),
+            SpawnError::NoRight => {
+                let why =
+                    "this node may not run the service: the node's failover lease has expired";
+                return (None, why.to_owned());
+            }
+        };
+        (Some(subject), problem)
+    }
+}
+
+impl std::fmt::Display for SpawnError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.parts() {
+            (Some(subject), problem) => write!(f, "{subject}: {problem}"),
+            (None, problem) => f.write_str(&problem),
+        }
+    }
 }
 
 /// The processes that receive a signal.

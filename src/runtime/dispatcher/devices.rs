@@ -11,6 +11,7 @@ use woodward_model::util::values::encoding;
 use super::Dispatcher;
 use crate::dispatcher::inbox::Input;
 use crate::probes::health::OwnedTask;
+use crate::probes::readiness::NotReady;
 use crate::probes::readiness::device::{self, DeviceEvent};
 use crate::worker::WorkerEvent;
 
@@ -40,8 +41,9 @@ impl Dispatcher {
         let is_waiting = worker.awaits_provider();
 
         let how = match event {
-            DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) if is_waiting => {
-                return worker.mark_not_ready(&why);
+            DeviceEvent::Absent(why) if is_waiting => return worker.mark_not_ready(why),
+            DeviceEvent::Unwatched(why) if is_waiting => {
+                return worker.mark_not_ready(NotReady::new(why));
             }
             DeviceEvent::Unwatched(why) => {
                 details.notified.status = Some(format!("{STATE_UNKNOWN}{why}"));

@@ -30,6 +30,7 @@ use super::providing::Providing;
 use crate::hosts::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
 use crate::hosts::stop_order::Dependent;
 use crate::plans::running_plan::RunningPlan;
+use crate::probes::readiness::NotReady;
 use crate::recovery::state_log::ProviderLife;
 use crate::worker::WorkerState;
 
@@ -576,7 +577,7 @@ impl Dispatcher {
             }
             _ => Err(WITHOUT_ETCD.to_owned()),
         };
-        match found {
+        match found.map_err(NotReady::new) {
             Ok((node, offer)) => {
                 follower.reported_stop = Gen(0);
                 follower.link = Some((worker.generation, link(follower, node, offer, None)));
@@ -588,7 +589,7 @@ impl Dispatcher {
                 self.use_provider(worker, follower, used, None);
             }
             Err(why) if worker.readiness_failure().as_ref() == Some(&why) => {}
-            Err(why) => worker.mark_not_ready(&why),
+            Err(why) => worker.mark_not_ready(why),
         }
     }
 

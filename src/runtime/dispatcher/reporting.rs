@@ -96,7 +96,7 @@ fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
     match what {
         What::StartFailed { why: FailedStart::TooLate }
         | What::Ended { reason: Reason::NotReady, .. } => {
-            live.worker.readiness_failure().map(StartError::from)
+            live.worker.readiness_failure().map(|why| StartError::from(why.to_string()))
         }
         What::StartFailed { .. } | What::Ended { .. } => {
             details.and_then(|details| details.error.clone())

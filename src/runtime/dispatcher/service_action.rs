@@ -161,8 +161,8 @@ impl Dispatcher {
                             Ok(())
                         }
                         Err(why) => {
-                            fact(format!("reload{by} failed: {}", why.why));
-                            Err(ServiceActionError::Failed { path, why: why.why })
+                            fact(format!("reload{by} failed: {why}"));
+                            Err(ServiceActionError::Failed { path, why: why.to_string() })
                         }
                     };
                     // The client may have disconnected.

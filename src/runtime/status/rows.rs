@@ -16,7 +16,7 @@ use super::annotations::{Annotation, Annotations};
 use super::compact_view::{CompactRow, PlainRow, USUAL_LIMIT};
 use crate::Who;
 use crate::plans::table::{WorkerEntry, WorkerTable};
-use crate::probes::readiness::with_last_result;
+use crate::probes::readiness::{NotReady, with_last_result};
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) struct RuntimeDetails {
     /// Whether an operator has stopped the provider of an external child.
     pub(crate) provider_stopped: bool,
     /// Why the last attempt of the readiness probe failed.
-    pub(crate) probe_failure: Option<String>,
+    pub(crate) probe_failure: Option<NotReady>,
     /// The bare mount point that holds its start back.
     pub(crate) awaited_mount: Option<woodward_model::util::fstab::MountPoint>,
 }
@@ -131,7 +131,7 @@ impl Annotations {
                 .as_ref()
                 .map(|(point, place)| format!("mount point {point} (not mounted) from {place}")),
             view::State::Starting => condition().map(|condition| {
-                hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))
+                hide(&path, &with_last_result(condition, running.probe_failure.as_ref()))
             }),
             view::State::Waiting | view::State::Done => row.waits_for.map(|id| engine.path(id)),
             // The unmount reports what keeps its disk busy.

@@ -51,7 +51,7 @@ pub(super) fn start_readiness_probe(
 
     let task = spawn(async move {
         let configured = worker.child.plan.probing().for_ready(&probe);
-        let report = |why: &NotReady| worker.mark_not_ready(&why.why);
+        let report = |why: &NotReady| worker.mark_not_ready(why.clone());
         match &probe {
             Probe::Notify => {}
             Probe::Fd(_) => match newline {
@@ -135,7 +135,7 @@ pub(crate) async fn probe_health(
         biased;
         Ok(()) = answer => Ok(()),
         () = deadline => {
-            Err(NotReady { why: "the async runtime of this program is blocked".to_owned(), is_inconclusive: true })
+            Err(NotReady::inconclusive("the async runtime of this program is blocked"))
         }
     }
 }
@@ -150,13 +150,13 @@ async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Re
         return readiness::published_port(address, wrapper, port).await;
     }
     match probe.kind {
-        Probe::Exec(command) if probe.kind.closure().is_some() => worker
-            .context
-            .tasks
-            .run_check(&worker.child.path, &command[0])
-            .await
-            .map_err(NotReady::new),
-        Probe::Exec(command) => run_probe(worker, command).await,
+        Probe::Exec(command) => match probe.kind.closure() {
+            Some(name) => {
+                let answer = worker.context.tasks.run_check(&worker.child.path, &command[0]).await;
+                answer.map_err(|message| closure_failure(name, &message))
+            }
+            None => run_probe(worker, command).await,
+        },
         _ => match readiness::try_network_probe(probe).await {
             // Linux accepts connections for a stopped process until its backlog is full.
             Some(Ok(()))
@@ -176,6 +176,14 @@ async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Re
     }
 }
 
+/// Converts the error of the closure `name`. Its author may have begun the message with that name.
+fn closure_failure(name: &str, message: &str) -> NotReady {
+    match message.strip_prefix(&format!("{name}: ")) {
+        Some(result) => NotReady::about(name, result),
+        None => NotReady::new(message),
+    }
+}
+
 /// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is
 /// no answer.
 pub(crate) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Result<bool, String> {
@@ -184,11 +192,11 @@ pub(crate) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Resu
             .await
             .map_err(|error| format!("{}: {error}", path.display())),
         Probe::Http { url, status } => {
-            readiness::has_status(url, *status).await.map_err(|failure| failure.why)
+            readiness::has_status(url, *status).await.map_err(|failure| failure.to_string())
         }
         Probe::Exec(command) => Ok(answer_of(worker, command).await?.is_ok()),
         _ => match probe_once(worker, ProbeOptions::default().for_health(probe)).await {
-            Err(failure) if failure.is_inconclusive => Err(failure.why),
+            Err(failure) if failure.is_inconclusive => Err(failure.to_string()),
             result => Ok(result.is_ok()),
         },
     }
@@ -230,10 +238,9 @@ async fn answer_of(
         worker.main_pid_variable(),
         Some(writer),
     );
-    let exit = output.read_until(running).await.map_err(|failure| failure.why)?;
+    let exit = output.read_until(running).await.map_err(|failure| failure.to_string())?;
 
-    let line = output.last_line().map(|line| format!(": {line}")).unwrap_or_default();
-    let why = format!("{}: {}{line}", program_name(command), format::exit(exit));
+    let why = exit_failure(command, exit).with_output(output.last_line()).to_string();
     match exit {
         Exit::Code(0) => Ok(Ok(())),
         // With the higher codes, shells and container runtimes report that a command did not run or
@@ -247,22 +254,23 @@ fn program_name(command: &[String]) -> &str {
     container::inside(command).first().map_or("", String::as_str)
 }
 
+fn exit_failure(command: &[String], exit: Exit) -> NotReady {
+    let has_exited = matches!(exit, Exit::Code(_));
+    NotReady { has_exited, ..NotReady::about(program_name(command), format::exit(exit)) }
+}
+
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
-    let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe()).map_err(|error| {
-        NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true }
-    })?;
+    let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe())
+        .map_err(|error| NotReady::inconclusive(format!("cannot create a pipe: {error}")))?;
     let number = worker.next_helper();
     worker.probe_requested(number);
     let running = run(worker, number, command, worker.main_pid_variable(), Some(writer));
-    let Err(mut failure) = output.read_until(running).await else {
+    let Err(failure) = output.read_until(running).await else {
         output.discard();
         return Ok(());
     };
-    if let Some(line) = output.last_line() {
-        failure.why = format!("{}: {line}", failure.why);
-    }
-    Err(failure)
+    Err(failure.with_output(output.last_line()))
 }
 
 /// Runs a reload command. A reload that is requested during another one runs afterwards, because
@@ -291,7 +299,7 @@ async fn with_hook_timeout(
 ) -> Result<(), NotReady> {
     tokio::time::timeout(HOOK_TIMEOUT, run).await.unwrap_or_else(|_| {
         let within = durations::show(HOOK_TIMEOUT);
-        Err(NotReady::new(format!("{name}: not finished within {within}, killed")))
+        Err(NotReady::about(name, format!("not finished within {within}, killed")))
     })
 }
 
@@ -305,7 +313,7 @@ async fn run(
 ) -> Result<(), NotReady> {
     match run_to_exit(worker, number, command, additions, output).await? {
         Exit::Code(0) => Ok(()),
-        exit => Err(NotReady::new(format!("{}: {}", program_name(command), format::exit(exit)))),
+        exit => Err(exit_failure(command, exit)),
     }
 }
 
@@ -327,7 +335,9 @@ async fn run_to_exit(
             ProcessEvent::Started { .. } => return owner.helper_started(number),
             ProcessEvent::Emptied => return,
             ProcessEvent::Failed(error) => {
-                Err(NotReady { is_inconclusive: is_spawn_shortage(&error), why: error.to_string() })
+                let (subject, result) = error.parts();
+                let is_inconclusive = is_spawn_shortage(&error);
+                Err(NotReady { subject, result, has_exited: false, is_inconclusive })
             }
             ProcessEvent::Exited(status) => Ok(command::to_engine_exit(status)),
         };
@@ -338,7 +348,9 @@ async fn run_to_exit(
     });
 
     let _running = KillOnDrop { worker, number };
-    reported.await.unwrap_or_else(|_| Err(NotReady::new(format!("{name}: exit status unknown"))))
+    reported.await.unwrap_or_else(|_| {
+        Err(NotReady { has_exited: true, ..NotReady::about(name, "exit status unknown") })
+    })
 }
 
 /// Returns whether a process could not be started because the host ran out of a resource.
@@ -365,6 +377,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reload_command_times_out_after_ten_minutes() {
         let done = with_hook_timeout("nginx", std::future::pending()).await;
-        assert_eq!(done.expect_err("it never ends").why, "nginx: not finished within 10m, killed");
+        assert_eq!(
+            done.expect_err("it never ends").to_string(),
+            "nginx: not finished within 10m, killed"
+        );
     }
 }

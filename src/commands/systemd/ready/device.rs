@@ -16,9 +16,8 @@ pub(super) async fn follow(path: &Path) -> Failure {
     let gone = std::cell::Cell::new("is gone");
     let report = |event| {
         let text = match event {
-            DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) => {
-                format!("STATUS=not ready yet: {why}")
-            }
+            DeviceEvent::Absent(why) => format!("STATUS=not ready yet: {why}"),
+            DeviceEvent::Unwatched(why) => format!("STATUS=not ready yet: {why}"),
             DeviceEvent::Present(_) => "READY=1\nSTATUS=".to_owned(),
             DeviceEvent::Gone(how) => return gone.set(how),
         };

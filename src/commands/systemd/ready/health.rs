@@ -132,11 +132,9 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         };
 
         let actions = match next {
-            HealthInput::CheckResult(n, answer) => watch.handle_result(
-                n,
-                answer.map_err(|why| why.why),
-                &current_context(false, others),
-            ),
+            HealthInput::CheckResult(n, answer) => {
+                watch.handle_result(n, answer, &current_context(false, others))
+            }
             HealthInput::Due(late) => watch.handle_due(&current_context(late, others)),
         };
         for action in actions {

@@ -111,7 +111,7 @@ impl Prober {
         };
         let holds = async {
             self.probe_until_success(signalled, |why| {
-                let why = hide(&self.secrets, &why.why);
+                let why = hide(&self.secrets, &why.to_string());
                 self.notify(&format!("STATUS=not ready yet: {why}"));
                 last = Some(why);
             })
@@ -200,7 +200,7 @@ pub(super) async fn probe_once(
 async fn run_command(command: &[String], main_pid: Option<i32>) -> Result<(), NotReady> {
     let capture = std::env::var_os("NOTIFY_SOCKET").and_then(|_| ProbeOutput::new(None).ok());
     let Some((mut output, writer)) = capture else {
-        return sidecar::run_probe(command, main_pid, None).await.map_err(NotReady::new);
+        return sidecar::run_probe(command, main_pid, None).await.map_err(NotReady::from);
     };
 
     output.logs_to_stderr = true;
@@ -209,9 +209,8 @@ async fn run_command(command: &[String], main_pid: Option<i32>) -> Result<(), No
         output.discard();
         return Ok(());
     };
-    let line =
-        output.last_line().map(|line| format!(": {}", super::secrets::hide_in_output(&line)));
-    Err(NotReady::new(why + &line.unwrap_or_default()))
+    let line = output.last_line().map(|line| super::secrets::hide_in_output(&line));
+    Err(NotReady::from(why).with_output(line))
 }
 
 /// Searches for a text in output that arrives in arbitrary chunks.

@@ -17,11 +17,30 @@ use super::{BUFFER_SIZE, OURS, Process};
 /// The most bytes that are captured from a command's stdout or stderr.
 const MAX_OUTPUT: usize = 16 << 20;
 
+/// The reason why a command has failed. The `String` is its program.
+#[derive(Debug, thiserror::Error)]
+pub enum CommandError {
+    #[error("no command")]
+    Empty,
+    #[error("cannot pass a pipe: {0}")]
+    Pipe(io::Error),
+    #[error("{0}: {1}")]
+    Io(String, io::Error),
+    #[error("{0}: {1}")]
+    Status(String, ExitStatus),
+}
+
+impl From<CommandError> for String {
+    fn from(error: CommandError) -> String {
+        error.to_string()
+    }
+}
+
 /// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it
 /// fails, the error describes its exit status. Dropping the future kills the command's process
 /// group.
 pub async fn run(command: &[String]) -> Result<(), String> {
-    run_probe(command, None, None).await
+    Ok(run_probe(command, None, None).await?)
 }
 
 /// Like [`run`]. If they are given, `main_pid` becomes `MAINPID`, and `output` becomes stdout and
@@ -30,12 +49,9 @@ pub async fn run_probe(
     command: &[String],
     main_pid: Option<i32>,
     output: Option<&OwnedFd>,
-) -> Result<(), String> {
+) -> Result<(), CommandError> {
     let stream = || match output {
-        Some(pipe) => pipe
-            .try_clone()
-            .map(Stdio::from)
-            .map_err(|error| format!("cannot pass a pipe: {error}")),
+        Some(pipe) => pipe.try_clone().map(Stdio::from).map_err(CommandError::Pipe),
         None => Ok(Stdio::inherit()),
     };
     let mut running = Running::start(command, [Stdio::null(), stream()?, stream()?], main_pid)?;
@@ -76,7 +92,7 @@ async fn capture(command: &[String], errors: Stdio) -> Result<String, String> {
                 .lines()
                 .rev()
                 .find(|line| !line.trim().is_empty())
-                .map_or(how, str::to_owned))
+                .map_or_else(|| how.to_string(), str::to_owned))
         }
     }
 }
@@ -134,7 +150,7 @@ pub struct Running {
 impl Running {
     /// Starts a command that inherits this process's stdio and sockets.
     pub fn like_this_one(command: &[String]) -> Result<Running, String> {
-        Running::start(command, [Stdio::inherit(), Stdio::inherit(), Stdio::inherit()], None)
+        Ok(Running::start(command, [Stdio::inherit(), Stdio::inherit(), Stdio::inherit()], None)?)
     }
 
     /// Returns the command's PID.
@@ -146,9 +162,9 @@ impl Running {
         command: &[String],
         [input, output, errors]: [Stdio; 3],
         main_pid: Option<i32>,
-    ) -> Result<Running, String> {
+    ) -> Result<Running, CommandError> {
         let Some((program, arguments)) = command.split_first() else {
-            return Err("no command".to_owned());
+            return Err(CommandError::Empty);
         };
         let mut command = Command::new(program);
         command.args(arguments).stdin(input).stdout(output).stderr(errors).process_group(0);
@@ -162,20 +178,24 @@ impl Running {
                 Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?)
             })
         };
-        let child = command.spawn().map_err(|error| format!("{program}: {error}"))?;
+        let child = command.spawn().map_err(|error| CommandError::Io(program.clone(), error))?;
         Ok(Running { program: program.clone(), child })
     }
 
-    async fn wait_for_success(&mut self) -> Result<(), String> {
-        match self.ended().await? {
+    async fn wait_for_success(&mut self) -> Result<(), CommandError> {
+        match self.wait().await? {
             status if status.success() => Ok(()),
-            status => Err(format!("{}: {status}", self.program)),
+            status => Err(CommandError::Status(self.program.clone(), status)),
         }
     }
 
     /// Waits for the command to exit.
     pub async fn ended(&mut self) -> Result<ExitStatus, String> {
-        let describe = |program: &str, error: io::Error| format!("{program}: {error}");
+        Ok(self.wait().await?)
+    }
+
+    async fn wait(&mut self) -> Result<ExitStatus, CommandError> {
+        let describe = |program: &str, error| CommandError::Io(program.to_owned(), error);
         let process = Process::open(self.pid()).map_err(|e| describe(&self.program, e))?;
         process.ended().await;
         self.child.wait().map_err(|error| describe(&self.program, error))

@@ -40,8 +40,7 @@ pub use super::cgroups::cgroup::delegation::is_controller_blocked;
 pub use super::cgroups::cgroup::delegation::{
     child_of, clear_v1, has_guests, kill_with, lend, lent,
 };
-pub use command::run_probe;
-pub use command::{Running, asked, output, run};
+pub use command::{CommandError, Running, asked, output, run, run_probe};
 pub use forward::{Passing, State};
 
 /// systemd's exit code for a command that could not be executed (`systemd.exec(5)`).

@@ -27,7 +27,7 @@ impl Watched {
         &mut self,
         worker: &Arc<WorkerState>,
         n: u32,
-        why: &str,
+        why: &NotReady,
     ) -> bool {
         let needs_engine = matches!(self.health.check, Check::Probe(Probe::Exec(_)))
             && worker.child.plan.is_docker_container();
@@ -43,7 +43,7 @@ impl Watched {
         // The query has a timeout of its own, which has to expire first.
         self.watch.extend_check(clock::now() + time + LATE_AFTER);
 
-        let query = spawn(report_after_query(worker.clone(), n, why.to_owned(), time));
+        let query = spawn(report_after_query(worker.clone(), n, why.clone(), time));
         if let Some(check) = self.running_check.replace(query.abort_handle()) {
             check.abort();
         }
@@ -51,12 +51,10 @@ impl Watched {
     }
 }
 
-async fn report_after_query(worker: Arc<WorkerState>, n: u32, why: String, time: Duration) {
+async fn report_after_query(worker: Arc<WorkerState>, n: u32, why: NotReady, time: Duration) {
     let failure = match tokio::time::timeout(time, is_docker_answering(&worker)).await {
-        Ok(true) => NotReady::new(why),
-        Ok(false) | Err(_) => {
-            NotReady { why: "the Docker Engine does not answer".to_owned(), is_inconclusive: true }
-        }
+        Ok(true) => why,
+        Ok(false) | Err(_) => NotReady::inconclusive("the Docker Engine does not answer"),
     };
 
     let event = WorkerEvent::HealthCheckResult(n, Err(failure));

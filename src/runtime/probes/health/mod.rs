@@ -42,7 +42,7 @@ use woodward_host::record::events::fact;
 use woodward_host::record::events::kinds::EventKind;
 use woodward_host::record::format::rfc3339;
 use woodward_host::record::view::{Failure, HealthRecord};
-use woodward_model::plan::{Check, Health};
+use woodward_model::plan::{Check, Health, Probe, container};
 use woodward_model::util::secrets::hide;
 use woodward_model::util::sort::StableSort;
 use woodward_model::util::task::spawn;
@@ -458,19 +458,14 @@ impl HealthMonitor {
         (n, answer): (u32, Result<(), NotReady>),
     ) -> Vec<Outcome> {
         let at = Some(watched.watch.next_due());
-        let answer = match answer {
-            Err(NotReady { why, is_inconclusive: true }) => {
-                let outcomes = watched.record_not_run(n, &hide(&watched.secrets, &why));
-                self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
-                self.conclude(
-                    worker.generation,
-                    watched.path,
-                    watched.health_record.failing() == 0,
-                );
-                return outcomes;
-            }
-            answer => answer.map_err(|why| why.why),
-        };
+        if let Err(why) = &answer
+            && why.is_inconclusive
+        {
+            let outcomes = watched.record_not_run(n, &hide(&watched.secrets, &why.to_string()));
+            self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+            self.conclude(worker.generation, watched.path, watched.health_record.failing() == 0);
+            return outcomes;
+        }
         if let Err(why) = &answer
             && watched.query_docker_first(worker, n, why)
         {
@@ -713,7 +708,7 @@ impl Watched {
         self.set_last_failure(why);
     }
 
-    fn record_excused_failure(&mut self, why: &str) {
+    fn record_excused_failure(&mut self, why: &NotReady) {
         self.health_record.count_excused();
         self.set_last_failure(&hide(&self.secrets, &describe_failure(&self.health, why)));
     }
@@ -766,25 +761,34 @@ fn dependencies_among(
 
 /// Prefixes the reason for a failed check with the probe, as in
 /// `tcp 127.0.0.1:3201: connection refused`.
-pub fn describe_failure(health: &Health, why: &str) -> String {
-    let what = match &health.check {
-        Check::Probe(probe) if probe.closure() == Some("health") => return why.to_owned(),
-        Check::Probe(probe) => fact::probe(probe),
-        Check::Fresh { .. } | Check::Watchdog(_) => return why.to_owned(),
+pub fn describe_failure(health: &Health, why: &NotReady) -> String {
+    let probe = match &health.check {
+        Check::Probe(probe) if probe.closure() != Some("health") => probe,
+        _ => return why.to_string(),
     };
-    let target = what.split_once(' ').map_or(&*what, |(_, target)| target);
-    let after = |start: &str| why.strip_prefix(start)?.strip_prefix(": ");
-    // The reason of a command begins with its program, without the arguments.
-    let program_path = target.split(' ').next().filter(|program| program.contains('/'));
-    let rest = after(target).or_else(|| after(program_path?)).unwrap_or(why);
+    let what = fact::probe(probe);
+    let Some(subject) = &why.subject else { return format!("{what}: {why}") };
+
+    // The subject is left out if it is all that the probe names, or the path of its program.
+    let is_named = match probe {
+        Probe::Exec(command) if probe.closure().is_none() => match container::inside(command) {
+            [program] => program == subject,
+            [program, ..] => program == subject && program.contains('/'),
+            [] => false,
+        },
+        _ => what.ends_with(subject),
+    };
+    if !is_named {
+        return format!("{what}: {why}");
+    }
 
     // Once a program has run, its directory would only push its message out of sight.
-    if let Some((directory, _)) = program_path.and_then(|path| path.rsplit_once('/'))
-        && rest.starts_with("exit ")
-    {
-        return format!("{}: {rest}", what.replacen(&format!("{directory}/"), "", 1));
+    match subject.rsplit_once('/') {
+        Some((_, name)) if why.has_exited => {
+            format!("{}: {}", what.replacen(subject, name, 1), why.result)
+        }
+        _ => format!("{what}: {}", why.result),
     }
-    format!("{what}: {rest}")
 }
 
 /// Runs check number `n` in a task, which sends the result to the dispatcher.
@@ -808,9 +812,32 @@ fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHan
 
 #[cfg(test)]
 mod tests {
-    use woodward_model::plan::Probe;
-
     use super::*;
+
+    #[test]
+    fn a_failure_follows_its_probe_without_repeating_the_address_or_path() {
+        let describe = |probe, why| {
+            let time = Duration::from_secs(1);
+            let check = Check::Probe(probe);
+            let health = Health { check, every: time, timeout: time, misses: 1, start_after: time };
+            describe_failure(&health, &why)
+        };
+        let exec = |line: &str| Probe::Exec(line.split(' ').map(str::to_owned).collect());
+        let tcp = || Probe::Tcp("h:1".to_owned());
+        let exited = |program| NotReady { has_exited: true, ..NotReady::about(program, "exit 1") };
+
+        for (probe, why, expected) in [
+            (tcp(), NotReady::about("h:1", "refused"), "tcp h:1: refused"),
+            (tcp(), NotReady::new("no answer"), "tcp h:1: no answer"),
+            (exec("ping"), exited("ping"), "exec ping: exit 1"),
+            (exec("ping -q"), exited("ping"), "exec ping -q: ping: exit 1"),
+            (exec("/bin/ping -q"), exited("/bin/ping"), "exec ping -q: exit 1"),
+            (exec("/bin/ping"), NotReady::about("/bin/ping", "SIGKILL"), "exec /bin/ping: SIGKILL"),
+            (exec("ping"), NotReady::about("user u", "unknown"), "exec ping: user u: unknown"),
+        ] {
+            assert_eq!(describe(probe, why), expected);
+        }
+    }
 
     #[test]
     fn skipping_a_check_clears_the_failing_mark() {

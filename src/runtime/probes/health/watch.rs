@@ -39,6 +39,7 @@ use super::outage::{Blame, DependencyOutage, Evidence, INDEPENDENT_AFTER};
 use super::recheck::{LONGEST_PAUSE, Recheck};
 use super::schedule::Phase;
 use super::starved::starved;
+use crate::probes::readiness::NotReady;
 
 /// How long after its timeout a response is still accepted.
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
@@ -152,16 +153,16 @@ pub enum WatchAction {
     Resumed,
     /// The check failed for this reason because of a dependency, which also excuses the earlier
     /// misses.
-    Excused(String),
+    Excused(NotReady),
     /// The check failed for this reason, and does not count because a dependency was down until
     /// just now.
-    Uncounted(String),
+    Uncounted(NotReady),
     /// The service does not work, but gets no verdict and keeps running.
     Failing,
     /// The check succeeded.
     Passed,
     /// The check failed, for this reason.
-    Missed(String),
+    Missed(NotReady),
     /// The service gets its grace period. The text describes the pressure.
     Starved(String),
     /// The service is unhealthy.
@@ -349,7 +350,7 @@ impl Watch {
                 self.state = State::Waiting(context.now + time);
                 let keep_alive =
                     if self.settings.is_task { "call of alive()" } else { "WATCHDOG=1" };
-                let reason = format!("no {keep_alive} within {}", span(time));
+                let reason = NotReady::new(format!("no {keep_alive} within {}", span(time)));
                 let actions = self.count_miss(reason, context);
                 self.plan_recheck(context.now);
                 actions
@@ -395,7 +396,7 @@ impl Watch {
     pub fn handle_result(
         &mut self,
         n: u32,
-        answer: Result<(), String>,
+        answer: Result<(), NotReady>,
         context: &StepContext<'_>,
     ) -> Vec<WatchAction> {
         if self.running_check() != Some(n) {
@@ -416,13 +417,13 @@ impl Watch {
         if let State::Checking { n, .. } = self.state { Some(n) } else { None }
     }
 
-    fn timeout_reason(&self) -> String {
-        format!("no answer within {}", span(self.settings.timeout))
+    fn timeout_reason(&self) -> NotReady {
+        NotReady::new(format!("no answer within {}", span(self.settings.timeout)))
     }
 
     /// Returns the number of the check that fails at the due time that has come, and the reason. A
     /// timeout that woodward has handled late is left out, because the watch may forgive it.
-    pub(super) fn overdue_check(&self) -> Option<(u32, String)> {
+    pub(super) fn overdue_check(&self) -> Option<(u32, NotReady)> {
         let n = self.running_check()?;
         (self.timed_out == Some(false)).then(|| (n, self.timeout_reason()))
     }
@@ -503,7 +504,11 @@ impl Watch {
         actions
     }
 
-    fn finish_failed_check(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
+    fn finish_failed_check(
+        &mut self,
+        why: NotReady,
+        context: &StepContext<'_>,
+    ) -> Vec<WatchAction> {
         self.timed_out = None;
         let actions = if self.end_recheck(context.now) {
             self.note_failed_recheck(why, context)
@@ -528,7 +533,11 @@ impl Watch {
 
     /// Lets a service that keeps others waiting become a problem, although its verdict may be hours
     /// away.
-    fn note_failed_recheck(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
+    fn note_failed_recheck(
+        &mut self,
+        why: NotReady,
+        context: &StepContext<'_>,
+    ) -> Vec<WatchAction> {
         if !self.recheck.is_some_and(|recheck| recheck.is_awaited) {
             return Vec::new();
         }
@@ -549,14 +558,14 @@ impl Watch {
         self.recheck = Some(Recheck::following(self.recheck, now));
     }
 
-    fn excuse(&mut self, why: String) -> Vec<WatchAction> {
+    fn excuse(&mut self, why: NotReady) -> Vec<WatchAction> {
         self.forget_episode();
         let mut actions = self.suspend();
         actions.push(WatchAction::Excused(why));
         actions
     }
 
-    fn count_miss(&mut self, why: String, context: &StepContext<'_>) -> Vec<WatchAction> {
+    fn count_miss(&mut self, why: NotReady, context: &StepContext<'_>) -> Vec<WatchAction> {
         match self.evidence.blame(context.dependency_down) {
             Blame::Dependency => return self.excuse(why),
             Blame::Unclear => {
@@ -697,7 +706,7 @@ mod tests {
         }
         if let Some(&WatchAction::StartCheck(n)) = actions.last() {
             actions.pop();
-            let answer = if bad { Err("refused".to_owned()) } else { Ok(()) };
+            let answer = if bad { Err(NotReady::new("refused")) } else { Ok(()) };
             actions.extend(watch.handle_result(n, answer, &moment));
         }
         actions.iter().map(action_name).collect::<Vec<_>>().join(" ")
@@ -864,7 +873,7 @@ mod tests {
             "what was said is heard first"
         );
         let over = StepContext { now: Time(13_100), ..quiet };
-        let missed = WatchAction::Missed("no answer within 3s".to_owned());
+        let missed = WatchAction::Missed(NotReady::new("no answer within 3s"));
         assert_eq!(watch.handle_due(&over), [WatchAction::CancelCheck, missed]);
         assert_eq!(watch.next_due(), Time(20_000));
         assert_eq!(
@@ -1005,8 +1014,11 @@ mod tests {
             panic!("it asks")
         };
         let down = StepContext { dependency_down: down_since(10), ..quiet };
-        let actions = watch.handle_result(n, Err("refused".to_owned()), &down);
-        assert_eq!(actions, [WatchAction::Suspended, WatchAction::Excused("refused".to_owned())]);
+        let actions = watch.handle_result(n, Err(NotReady::new("refused")), &down);
+        assert_eq!(
+            actions,
+            [WatchAction::Suspended, WatchAction::Excused(NotReady::new("refused"))]
+        );
     }
 
     #[test]

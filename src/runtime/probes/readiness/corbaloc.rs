@@ -25,11 +25,9 @@ pub(super) const MAX_REPLY: usize = 64 << 10;
 /// Succeeds if the object of a `corbaloc:` reference can be located at any of its addresses.
 pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let Some((addresses, key)) = parse(reference) else {
-        return Err(NotReady::new(format!(
-            "{reference}: not a corbaloc reference with an address"
-        )));
+        return Err(NotReady::about(reference, "not a corbaloc reference with an address"));
     };
-    let mut why = NotReady::new(format!("{reference}: no address"));
+    let mut why = NotReady::about(reference, "no address");
     // Try all addresses concurrently, so that an unresponsive one does not use up the timeout.
     let key = Arc::new(key);
     let mut requests = JoinSet::new();
@@ -40,8 +38,8 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     while let Some(answer) = requests.join_next().await {
         match answer.unwrap_or_else(|error| Err(error.into())) {
             Ok(OBJECT_HERE | OBJECT_FORWARD) => return Ok(()),
-            Ok(UNKNOWN_OBJECT) => why = NotReady::new(format!("{reference}: unknown object")),
-            Ok(status) => why = NotReady::new(format!("{reference}: locate status {status}")),
+            Ok(UNKNOWN_OBJECT) => why = NotReady::about(reference, "unknown object"),
+            Ok(status) => why = NotReady::about(reference, format!("locate status {status}")),
             Err(e) => why = NotReady::from_io_error(reference, &e),
         }
     }
@@ -52,15 +50,13 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
 /// addresses.
 pub(super) async fn call(reference: &str, operation: &str) -> Result<(), NotReady> {
     let Some((addresses, key)) = parse(reference) else {
-        return Err(NotReady::new(format!(
-            "{reference}: not a corbaloc reference with an address"
-        )));
+        return Err(NotReady::about(reference, "not a corbaloc reference with an address"));
     };
     let mut calls = JoinSet::new();
     for address in addresses {
         calls.spawn(boxed(corba_call::call(address, key.clone(), operation.to_owned())));
     }
-    let mut why = NotReady::new(format!("{reference}: no address"));
+    let mut why = NotReady::about(reference, "no address");
     while let Some(result) = calls.join_next().await {
         match result.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => return Ok(()),
@@ -192,10 +188,7 @@ mod tests {
     async fn an_unknown_object_is_not_ready() {
         let (address, server) = orb(true).await;
         let reference = format!("corbaloc::{address}/Manager");
-        assert_eq!(
-            corbaloc(&reference).await,
-            Err(NotReady::new(format!("{reference}: unknown object")))
-        );
+        assert_eq!(corbaloc(&reference).await, Err(NotReady::about(&reference, "unknown object")));
         server.await.unwrap();
         // The port is bound, so that no other test gets it, but it is not listening.
         let silent = tokio::net::TcpSocket::new_v4().unwrap();
@@ -203,7 +196,7 @@ mod tests {
         let reference = format!("corbaloc::{}/Manager", silent.local_addr().unwrap());
         assert_eq!(
             corbaloc(&reference).await,
-            Err(NotReady::new(format!("{reference}: connection refused")))
+            Err(NotReady::about(&reference, "connection refused"))
         );
     }
 

@@ -21,6 +21,8 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDe
 use tokio::io::unix::AsyncFd;
 use woodward_model::util::task::spawn_blocking;
 
+use super::NotReady;
+
 /// A device counts as present once nothing on its path has changed for this long. udev sets
 /// permissions and replaces links after the node has appeared, and a loose plug comes and goes
 /// several times.
@@ -34,7 +36,7 @@ const MAX_LINKS: usize = 40;
 #[derive(Debug)]
 pub enum DeviceEvent {
     /// The device is not there yet, for this reason.
-    Absent(String),
+    Absent(NotReady),
     /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by
     /// the next daemon.
     Present(String),
@@ -72,7 +74,7 @@ async fn follow(
             (Ok(node), Some(before)) if !change.allows(before, &node) => {
                 return Ok("was replugged");
             }
-            (Err(why), None) => report(DeviceEvent::Absent(format!("{}: {why}", path.display()))),
+            (Err(why), None) => report(DeviceEvent::Absent(NotReady::about(path.display(), why))),
             (Ok(node), before) => {
                 if before.is_none()
                     && let Ok(early) = tokio::time::timeout(QUIET_TIME, watcher.next_change()).await

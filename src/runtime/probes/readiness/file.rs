@@ -138,10 +138,10 @@ pub async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Res
         found => FileStamp::from(found),
     };
     if now == FileStamp::MISSING {
-        return Err(NotReady::new(format!("{}: does not exist", path.display())));
+        return Err(NotReady::about(path.display(), "does not exist"));
     }
     if now == before {
-        return Err(NotReady::new(format!("{}: not written since the start", path.display())));
+        return Err(NotReady::about(path.display(), "not written since the start"));
     }
     let Some(text) = contains else { return Ok(()) };
     let read = |path: &Path| {
@@ -155,7 +155,7 @@ pub async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Res
     if found {
         Ok(())
     } else {
-        Err(NotReady::new(format!("{}: does not contain {text:?}", path.display())))
+        Err(NotReady::about(path.display(), format!("does not contain {text:?}")))
     }
 }
 
@@ -170,7 +170,7 @@ pub async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady>
     if changed >= since {
         return Ok(());
     }
-    Err(NotReady::new(format!("{}: not written since the start", path.display())))
+    Err(NotReady::about(path.display(), "not written since the start"))
 }
 
 /// If the wall clock and the monotonic clock diverge by more than this between two checks, the
@@ -245,7 +245,7 @@ pub async fn still_fresh(
     if observation.age <= max_age {
         return Ok(());
     }
-    Err(NotReady::new(format!("{}: last written {} ago", path.display(), about(observation.age))))
+    Err(NotReady::about(path.display(), format!("last written {} ago", about(observation.age))))
 }
 
 #[cfg(test)]
@@ -305,7 +305,7 @@ mod tests {
         let hour = Duration::from_secs(3600);
         assert_eq!(
             fresh(&path, hour).await,
-            Err(NotReady::new(format!("{}: does not exist", path.display())))
+            Err(NotReady::about(path.display(), "does not exist"))
         );
         let beat = std::fs::File::create(&path).unwrap();
         assert_eq!(fresh(&path, hour).await, Ok(()));
@@ -313,7 +313,7 @@ mod tests {
             .unwrap();
         assert_eq!(
             fresh(&path, hour).await,
-            Err(NotReady::new(format!("{}: last written 2h ago", path.display())))
+            Err(NotReady::about(path.display(), "last written 2h ago"))
         );
     }
 
@@ -344,7 +344,7 @@ mod tests {
     async fn a_file_counts_only_when_written_after_the_start() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("up");
-        let not = |why: &str| Err(NotReady::new(format!("{}: {why}", path.display())));
+        let not = |why: &str| Err(NotReady::about(path.display(), why));
 
         assert_eq!(file(&path, FileStamp::MISSING, None).await, not("does not exist"));
         std::fs::write(&path, "old").unwrap();

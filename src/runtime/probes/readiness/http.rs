@@ -30,11 +30,11 @@ pub(crate) async fn http(
     status: Option<u16>,
     options: &HttpOptions,
 ) -> Result<(), NotReady> {
-    let (what, got) = final_status(url, status, options).await?;
+    let (redirect, got) = final_status(url, status, options).await?;
     if is_wanted(got, status) {
         Ok(())
     } else {
-        Err(NotReady::new(format!("{what}: status {got}")))
+        Err(NotReady::about(url, format!("{redirect}status {got}")))
     }
 }
 
@@ -51,19 +51,20 @@ fn is_wanted(got: u16, status: Option<u16>) -> bool {
     }
 }
 
-/// Follows the redirects, and returns the description and the status of the last request.
+/// Follows the redirects, and returns the status of the last request. The text precedes a result
+/// of that request, and is empty unless it was redirected.
 async fn final_status(
     url: &str,
     status: Option<u16>,
     options: &HttpOptions,
 ) -> Result<(String, u16), NotReady> {
     let Some(first) = Target::of(url) else {
-        return Err(NotReady::new(format!("{url}: not an http:// or https:// URL")));
+        return Err(NotReady::about(url, "not an http:// or https:// URL"));
     };
-    options.check_headers().map_err(|why| NotReady::new(format!("{url}: {why}")))?;
+    options.check_headers().map_err(|why| NotReady::about(url, why))?;
 
     let mut target = first.clone();
-    let mut what = url.to_owned();
+    let mut redirect = String::new();
     for _ in 0..=MAX_REDIRECTS {
         let follows = |got| {
             matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3)
@@ -71,23 +72,24 @@ async fn final_status(
         // Another port may belong to another service, which must not get the secret headers.
         let with_secrets = target.host_and_port().1 == first.host_and_port().1;
         let request = target.request(options, with_secrets);
-        let (got, location) = get(&target, &request, options, follows)
-            .await
-            .map_err(|error| NotReady::from_io_error(&what, &error))?;
+        let (got, location) = get(&target, &request, options, follows).await.map_err(|error| {
+            let failure = NotReady::from_io_error(url, &error);
+            NotReady { result: format!("{redirect}{}", failure.result), ..failure }
+        })?;
 
         if let Some(next) =
             location.and_then(|location| target.redirected(&location, options.header("host")))
         {
             let authority = if next.authority == target.authority { "" } else { &next.authority };
             // The query may contain a token.
-            what = format!("{url}: redirected to {authority}{}", next.path_without_query());
+            redirect = format!("redirected to {authority}{}: ", next.path_without_query());
             target = next;
             continue;
         }
-        return Ok((what, got));
+        return Ok((redirect, got));
     }
 
-    Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
+    Err(NotReady::about(url, format!("more than {MAX_REDIRECTS} redirects")))
 }
 
 /// The parts of a URL that a request needs.
@@ -367,7 +369,7 @@ mod tests {
             String::from_utf8_lossy(&request[..n]).into_owned()
         });
         let outcome = http(&url, wanted, &HttpOptions::default()).await;
-        assert_eq!(outcome, expected.map_err(|why| NotReady::new(format!("{url}: {why}"))));
+        assert_eq!(outcome, expected.map_err(|why| NotReady::about(&url, why)));
         assert!(server.await.unwrap().starts_with("GET /healthz HTTP/1.1\r\n"));
     }
 

@@ -19,6 +19,7 @@ mod http;
 mod https;
 mod net;
 
+use std::fmt::{self, Display};
 use std::future::Future;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ use http::http;
 pub use net::newline;
 pub(crate) use net::published_port;
 use net::{tcp, unix};
+#[cfg(feature = "full")]
+use woodward_host::os::sidecar::CommandError;
 use woodward_model::plan::Probe;
 use woodward_model::plan::probe_options::ConfiguredProbe;
 use woodward_model::util::values::durations::span;
@@ -45,44 +48,87 @@ pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of one run of a probe command.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why an attempt failed, such as `127.0.0.1:3201: connection refused`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The reason why an attempt failed. It is displayed as `127.0.0.1:3201: connection refused`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NotReady {
-    pub why: String,
+    /// The address, file or program that the result is about.
+    pub(crate) subject: Option<String>,
+    /// What went wrong, such as `connection refused`.
+    pub(crate) result: String,
+    /// Whether the subject is a program that has run, and that no signal is known to have killed.
+    pub(crate) has_exited: bool,
     /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure
     /// says nothing about the service.
     pub is_inconclusive: bool,
 }
 
 impl NotReady {
-    pub fn new(why: impl Into<String>) -> NotReady {
-        NotReady { why: why.into(), is_inconclusive: false }
+    pub fn new(result: impl Into<String>) -> NotReady {
+        NotReady { result: result.into(), ..NotReady::default() }
     }
 
-    fn from_io_error(what: impl std::fmt::Display, error: &std::io::Error) -> NotReady {
+    pub(crate) fn about(subject: impl Display, result: impl Into<String>) -> NotReady {
+        NotReady { subject: Some(subject.to_string()), ..NotReady::new(result) }
+    }
+
+    pub(crate) fn inconclusive(result: impl Into<String>) -> NotReady {
+        NotReady { is_inconclusive: true, ..NotReady::new(result) }
+    }
+
+    fn from_io_error(subject: impl Display, error: &std::io::Error) -> NotReady {
         use std::io::ErrorKind::*;
-        match error.kind() {
-            _ if is_resource_shortage(error) => {
-                NotReady { why: format!("{what}: {error}"), is_inconclusive: true }
-            }
-            ConnectionRefused => NotReady::new(format!("{what}: connection refused")),
-            NotFound => NotReady::new(format!("{what}: does not exist")),
-            UnexpectedEof => NotReady::new(format!("{what}: closed without a response")),
-            _ => NotReady::new(format!("{what}: {error}")),
+        let result = match error.kind() {
+            ConnectionRefused => "connection refused".to_owned(),
+            NotFound => "does not exist".to_owned(),
+            UnexpectedEof => "closed without a response".to_owned(),
+            _ => error.to_string(),
+        };
+        let is_inconclusive = is_resource_shortage(error);
+        NotReady { is_inconclusive, ..NotReady::about(subject, result) }
+    }
+
+    /// Appends the last line of a command's output, if there is one.
+    pub fn with_output(mut self, line: Option<impl Display>) -> NotReady {
+        if let Some(line) = line {
+            self.result += &format!(": {line}");
+        }
+        self
+    }
+}
+
+impl Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.subject {
+            Some(subject) => write!(f, "{subject}: {}", self.result),
+            None => f.write_str(&self.result),
+        }
+    }
+}
+
+#[cfg(feature = "full")]
+impl From<CommandError> for NotReady {
+    fn from(error: CommandError) -> NotReady {
+        match error {
+            CommandError::Status(program, status) => NotReady {
+                has_exited: status.code().is_some(),
+                ..NotReady::about(program, status.to_string())
+            },
+            CommandError::Io(program, error) => NotReady::about(program, error.to_string()),
+            CommandError::Empty | CommandError::Pipe(_) => NotReady::new(error),
         }
     }
 }
 
 /// Appends the reason of the last failed attempt to the description of a probe:
 /// `tcp 127.0.0.1:80 (connection refused)`.
-pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
-    let Some(why) = why else { return probe };
-    // A reason begins with the address or command, which the description already contains.
-    let result = why
-        .split_once(": ")
-        .filter(|(what, _)| probe.contains(what))
-        .map_or(why, |(_, result)| result);
-    format!("{probe} ({result})")
+pub(crate) fn with_last_result(probe: String, why: Option<&NotReady>) -> String {
+    match why {
+        Some(NotReady { subject: Some(subject), result, .. }) if probe.contains(subject) => {
+            format!("{probe} ({result})")
+        }
+        Some(why) => format!("{probe} ({why})"),
+        None => probe,
+    }
 }
 
 /// Returns whether an error means that woodward itself has run out of descriptors or memory.
@@ -164,6 +210,14 @@ mod tests {
         assert!(!of(libc::ECONNREFUSED) && !of(libc::EAGAIN));
     }
 
+    #[test]
+    fn the_last_result_names_its_subject_unless_the_probe_does() {
+        let show = |why: NotReady| with_last_result("file /a".to_owned(), Some(&why));
+        assert_eq!(show(NotReady::about("/a", "does not exist")), "file /a (does not exist)");
+        assert_eq!(show(NotReady::about("/b", "does not exist")), "file /a (/b: does not exist)");
+        assert_eq!(show(NotReady::new("no answer within 3s")), "file /a (no answer within 3s)");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn retry_delays_grow_up_to_one_second() {
         let began = tokio::time::Instant::now();
@@ -193,7 +247,7 @@ mod tests {
         };
         let reported = RefCell::new(Vec::new());
         poll_until_ready(Duration::from_secs(3), attempt, |why| {
-            reported.borrow_mut().push(why.why.clone())
+            reported.borrow_mut().push(why.to_string())
         })
         .await;
         assert_eq!(reported.into_inner(), ["no answer within 3s"]);
@@ -210,7 +264,7 @@ mod tests {
         };
         let reported = RefCell::new(Vec::new());
         poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| {
-            reported.borrow_mut().push(why.why.clone())
+            reported.borrow_mut().push(why.to_string())
         })
         .await;
         assert_eq!(reported.into_inner(), ["a", "b"]);

@@ -30,14 +30,15 @@ pub(crate) async fn published_port(address: &str, wrapper: i32, port: u16) -> Re
         return Ok(());
     }
     if matches!(wrapped_by(wrapper), Wrapped::Starting) {
-        return Err(NotReady::new(format!("{address}: the container has not started yet")));
+        return Err(NotReady::about(address, "the container has not started yet"));
     }
     // The sockets of a container in a virtual machine or on another host are not visible, so the
     // connection has to decide.
     match tokio::time::timeout(PROXY_TIMEOUT, stream.read(&mut [0])).await {
-        Ok(Ok(0) | Err(_)) => Err(NotReady::new(format!(
-            "{address}: nothing listens on port {port} of the container"
-        ))),
+        Ok(Ok(0) | Err(_)) => Err(NotReady::about(
+            address,
+            format!("nothing listens on port {port} of the container"),
+        )),
         Ok(Ok(_)) | Err(_) => Ok(()),
     }
 }
@@ -145,10 +146,7 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
-        assert_eq!(
-            tcp(&address).await,
-            Err(NotReady::new(format!("{address}: connection refused")))
-        );
+        assert_eq!(tcp(&address).await, Err(NotReady::about(&address, "connection refused")));
         let _listener = socket.listen(1).unwrap();
         assert_eq!(tcp(&address).await, Ok(()));
     }
@@ -171,18 +169,12 @@ mod tests {
     async fn unix_is_ready_only_while_the_socket_is_listening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
-        assert_eq!(
-            unix(&path).await,
-            Err(NotReady::new(format!("{}: does not exist", path.display())))
-        );
+        assert_eq!(unix(&path).await, Err(NotReady::about(path.display(), "does not exist")));
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);
         woodward_host::os::testing::wait_for_pending_execs();
-        assert_eq!(
-            unix(&path).await,
-            Err(NotReady::new(format!("{}: connection refused", path.display())))
-        );
+        assert_eq!(unix(&path).await, Err(NotReady::about(path.display(), "connection refused")));
     }
 
     #[tokio::test]

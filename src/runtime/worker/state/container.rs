@@ -19,6 +19,7 @@ use woodward_model::plan::container::{
 use woodward_model::plan::outline::after_stop_timeout;
 
 use super::{Goal, Helper, Outcome, Step, WorkerState};
+use crate::probes::readiness::NotReady;
 use crate::worker::WorkerEvent;
 use crate::worker::commands::ExtraVariables;
 
@@ -147,7 +148,7 @@ impl WorkerState {
         let mut progress = self.lock();
         let rare = progress.rare();
         if is_waiting || rare.is_container_waiting {
-            rare.not_ready = is_waiting.then(|| status.to_owned());
+            rare.not_ready = is_waiting.then(|| NotReady::new(status));
         }
         rare.is_container_waiting = is_waiting;
     }

@@ -67,7 +67,7 @@ use crate::embedding::task::{TaskHandle, Tasks};
 use crate::faults::Faults;
 use crate::hosts::groups::Groups;
 use crate::plans::running_plan::{RunningPlan, WorkerRef};
-use crate::probes::readiness::{ATTEMPT_TIMEOUT, FileStamp};
+use crate::probes::readiness::{ATTEMPT_TIMEOUT, FileStamp, NotReady};
 pub(crate) use adoption::Adoption;
 pub(crate) use step_files::StepRuns;
 pub(crate) use timeouts::ProbeStart;
@@ -229,7 +229,7 @@ struct Rare {
     /// The read end of the pipe of an `fd` probe.
     newline: Option<pipe::Receiver>,
     /// The reason why the last readiness attempt failed.
-    not_ready: Option<String>,
+    not_ready: Option<NotReady>,
     probe_start: Option<ProbeStart>,
 
     // The stop.
@@ -647,7 +647,7 @@ impl WorkerState {
     }
 
     /// Returns the reason why the last readiness attempt failed.
-    pub(crate) fn readiness_failure(&self) -> Option<String> {
+    pub(crate) fn readiness_failure(&self) -> Option<NotReady> {
         self.lock().rare.as_ref()?.not_ready.clone()
     }
 
@@ -713,11 +713,11 @@ impl WorkerState {
     }
 
     /// Records why the readiness condition is not met yet.
-    pub(crate) fn mark_not_ready(&self, why: &str) {
+    pub(crate) fn mark_not_ready(&self, why: NotReady) {
         if self.lock().rare().is_container_waiting {
             return;
         }
-        self.lock().rare().not_ready = Some(why.to_owned());
+        self.lock().rare().not_ready = Some(why);
         self.report(WorkerEvent::ProbeFailed);
     }
 

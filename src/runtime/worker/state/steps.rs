@@ -20,6 +20,7 @@ use crate::command;
 use crate::dispatcher::inbox::Input;
 use crate::hosts::groups::failed_hooks;
 use crate::hosts::groups::pending_hooks::PendingHooks;
+use crate::probes::readiness::NotReady;
 use crate::worker::{StartError, WorkerEvent, commands, probing};
 
 /// How the client of a container runtime reports a command that got SIGKILL inside the container.
@@ -145,7 +146,7 @@ impl WorkerState {
         let is_unwanted = self.lock().goal > Goal::Run;
         if is_unwanted && self.context.os.withdraw_start(&self.child.path, self.generation.0) {
             let why = "a file system with its program or directories has not responded";
-            self.lock().rare().not_ready = Some(why.to_owned());
+            self.lock().rare().not_ready = Some(NotReady::new(why));
             self.lock().main = MainProcess::NotLaunched;
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }

@@ -16,6 +16,7 @@ use super::throttle::Throttle;
 use super::{MainProcess, WorkerState};
 use crate::embedding::task::{self, Body, Notifier, TaskIdentity};
 use crate::probes::health::WatchdogMessage;
+use crate::probes::readiness::NotReady;
 use crate::worker::{StartError, WorkerEvent};
 
 /// How long an aborted task may take to reach an `.await` before it is abandoned.
@@ -89,7 +90,7 @@ impl WorkerState {
             }
         }
 
-        self.mark_not_ready(STILL_BLOCKED);
+        self.mark_not_ready(NotReady::new(STILL_BLOCKED));
         self.report(WorkerEvent::Status("waiting for the thread of its previous run".to_owned()));
         let timeout = if run.is_actor() { PREVIOUS_ACTOR_TIMEOUT } else { PREVIOUS_RUN_TIMEOUT };
         let worker = Arc::downgrade(self);

@@ -20,6 +20,7 @@ use woodward_model::util::sync::Locked;
 use woodward_model::util::task::spawn;
 
 use super::{Goal, Outcome, WorkerState};
+use crate::probes::readiness::NotReady;
 use crate::status::compact_view::CompactRow;
 use crate::worker::WorkerEvent;
 
@@ -179,11 +180,11 @@ impl WorkerState {
             }
         });
 
-        let why = point.to_string();
+        let why = NotReady::new(point.to_string());
         self.lock().rare().mount_wait =
             Some(MountWait { point, blocks_since: None, _poller: Task(poller.abort_handle()) });
         self.report(WorkerEvent::AwaitsMount);
-        self.mark_not_ready(&why);
+        self.mark_not_ready(why);
         true
     }
 

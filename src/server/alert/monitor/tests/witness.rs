@@ -131,7 +131,7 @@ impl Service {
         } else {
             actions.extend(self.watch.handle_result(
                 n,
-                works.then_some(()).ok_or_else(String::new),
+                works.then_some(()).ok_or_else(Default::default),
                 &context,
             ));
         }
