@@ -18,6 +18,45 @@ use super::pending_hooks::{directory, file, write};
 const HOOK_EXTENSION: &str = "failed";
 const DISK_EXTENSION: &str = "disk";
 
+/// The record of a failed hook. Its file has the form `PATH: WHY\0BOOT`, which 0.10 also reads and
+/// writes. The name of the file is only a hash of the path.
+#[derive(Debug, PartialEq)]
+struct FailedHook<'a> {
+    /// The path of the service, or `None` in a damaged file.
+    path: Option<&'a str>,
+    why: &'a str,
+    /// The boot ID, which the files of earlier releases lack.
+    boot: Option<&'a str>,
+}
+
+impl FailedHook<'_> {
+    fn message(&self) -> String {
+        match self.path {
+            Some(path) => format!("{path}: {}", self.why),
+            None => self.why.to_owned(),
+        }
+    }
+
+    fn encode(&self) -> String {
+        match self.boot {
+            Some(boot) => format!("{}\0{boot}", self.message()),
+            None => self.message(),
+        }
+    }
+
+    #[cfg(feature = "full")]
+    fn decode(contents: &str) -> FailedHook<'_> {
+        let (message, boot) = match contents.rsplit_once('\0') {
+            Some((message, boot)) => (message, Some(boot)),
+            None => (contents, None),
+        };
+        match message.split_once(": ") {
+            Some((path, why)) => FailedHook { path: Some(path), why, boot },
+            None => FailedHook { path: None, why: message, boot },
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct MountedDisk {
     point: PathBuf,
@@ -55,12 +94,13 @@ fn store(file: &Path, contents: Option<Vec<u8>>) {
 /// Records why the hook with this index has failed, and the mount point of the `disk` that it
 /// unmounts.
 pub fn record_failure(run: &Path, path: &str, hook: usize, why: &str, disk: Option<PathBuf>) {
-    let failure = format!("{path}: {why}");
-    store(&hook_file(run, path, hook), Some(format!("{failure}\0{}", boot()).into_bytes()));
+    let boot = boot();
+    let failed = FailedHook { path: Some(path), why, boot: Some(&boot) };
+    store(&hook_file(run, path, hook), Some(failed.encode().into_bytes()));
 
     if let Some(point) = disk {
         let name = format!("{:016x}.{DISK_EXTENSION}", fnv1a(point.to_string_lossy().bytes()));
-        let record = MountedDisk { point, failure, boot: boot() };
+        let record = MountedDisk { point, failure: failed.message(), boot };
         store(&file(run, path).with_file_name(name), serde_json::to_vec(&record).ok());
     }
 }
@@ -101,21 +141,20 @@ pub fn failure(
     let mut failures = Vec::new();
     for file in files(run, group, HOOK_EXTENSION) {
         let Ok(contents) = fs::read_to_string(&file) else { continue };
-        let failure = match contents.rsplit_once('\0') {
-            Some((_, recorded)) if recorded != boot() => continue,
-            Some((failure, _)) => failure,
-            None => &contents,
-        };
+        let failed = FailedHook::decode(&contents);
+        if failed.boot.is_some_and(|recorded| recorded != boot()) {
+            continue;
+        }
 
         let hook: usize = file
             .with_extension("")
             .extension()
             .and_then(|it| it.to_str()?.parse().ok())
             .unwrap_or(0);
-        if failure.split_once(": ").is_some_and(|(path, _)| is_obsolete(path, hook)) {
+        if failed.path.is_some_and(|path| is_obsolete(path, hook)) {
             store(&file, None);
         } else {
-            failures.push((hook, failure.to_owned()));
+            failures.push((hook, failed.message()));
         }
     }
 
@@ -133,6 +172,19 @@ pub fn forget(run: &Path, group: &str) {
 #[cfg(all(test, feature = "full"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_keeps_the_format_of_earlier_releases() {
+        for (contents, path, why, boot) in [
+            ("g/a: umount: exit 32\0b1", Some("g/a"), "umount: exit 32", Some("b1")),
+            ("g/a: exit 1", Some("g/a"), "exit 1", None),
+            ("", None, "", None),
+        ] {
+            let record = FailedHook { path, why, boot };
+            assert_eq!(FailedHook::decode(contents), record);
+            assert_eq!(record.encode(), contents);
+        }
+    }
 
     #[test]
     fn the_first_failure_is_reported_and_ends_with_its_hook_unless_its_disk_is_mounted() {
