@@ -69,3 +69,13 @@ fn status_warns_of_the_notes_that_it_could_not_get() {
     assert!(lacking.status.success() && lacking.stderr.is_empty(), "{lacking:?}");
     bed.stop();
 }
+
+#[test]
+fn a_shutdown_goes_ahead_without_the_status_and_warns() {
+    let bed = Bed::up(TREE);
+
+    let lost = run_with(&bed, "/v1/status", "", &["shutdown"]);
+    let warning = String::from_utf8_lossy(&lost.stderr);
+    assert!(lost.status.success(), "{lost:?}");
+    assert!(warning.starts_with("warning: cannot get the services that were running"), "{warning}");
+}

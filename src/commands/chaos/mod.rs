@@ -217,13 +217,8 @@ impl ChaosRun<'_> {
         // Derive the start time from the current wall clock, as the daemon does, because the clock
         // may have been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
-        let found = self
-            .client
-            .call(
-                self.endpoint,
-                requests::Availability { path: self.tree.clone(), since: Some(begin) },
-            )
-            .ok();
+        let request = requests::Availability { path: self.tree.clone(), since: Some(begin) };
+        let found = self.client.call_or_warn(self.endpoint, request, "the availability");
         self.printer.print_summary(&self.checker.violations, found)?;
         Ok(if self.checker.violations.is_empty() { Code::Done } else { Code::Failed })
     }
@@ -276,14 +271,16 @@ impl ChaosRun<'_> {
 
     /// Asks the daemon what a crash of the fault's service would do. If the daemon cannot play the
     /// crash to its end, the effect of a restart stands in for it.
-    fn forecast(&self, planned: &PlannedFault) -> Option<CrashImpact> {
+    fn forecast(&self, planned: &PlannedFault) -> Result<Option<CrashImpact>, Failure> {
         if planned.kind == Kind::Daemon {
-            return None;
+            return Ok(None);
         }
 
-        let Impact { crash, restart, .. } =
-            self.client.call(self.endpoint, requests::Impact::of(&planned.path)).ok()?;
-        crash.or(Some(CrashImpact { restarts: restart.restarts, stops: restart.stops }))
+        let request = requests::Impact::of(&planned.path);
+        let impact = self.client.call_if_supported(self.endpoint, request)?;
+        Ok(impact.map(|Impact { crash, restart, .. }| {
+            crash.unwrap_or(CrashImpact { restarts: restart.restarts, stops: restart.stops })
+        }))
     }
 
     /// Accepts what the tree's own rules do after a crash of `path`, such as leaving a temporary
@@ -300,9 +297,17 @@ impl ChaosRun<'_> {
     }
 
     fn inject(&mut self, planned: &PlannedFault) -> Result<(), Failure> {
-        let forecast = self.forecast(planned);
+        // Without its forecast, a fault could stop a service for good, or the restarts that it
+        // causes would count as violations.
+        let (forecast, lost) = match self.forecast(planned) {
+            Ok(forecast) => (forecast, None),
+            Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => {
+                (None, Some(problem.message))
+            }
+            Err(problem) => return Err(problem),
+        };
         let branch = branch(&planned.path, forecast.as_ref()).to_owned();
-        if let Some(why) = self.skip_reason(planned, &branch, forecast.as_ref()) {
+        if let Some(why) = self.skip_reason(planned, &branch, forecast.as_ref()).or(lost) {
             self.printer.fault_skipped(clock::now().0 - self.started_at, planned, &why);
             return Ok(());
         }

@@ -22,7 +22,7 @@ use woodward_model::plan::Plan;
 use woodward_model::util::report::{self, Code, Failure};
 use woodward_runtime::verdict::Proof;
 use woodward_server::control::api::{Up, requests};
-use woodward_server::control::client::Client;
+use woodward_server::control::client::{Client, or_warn};
 use woodward_server::control::cluster::status::{Away, ClusterStatus};
 use woodward_server::control::places::Places;
 use woodward_server::control::target::Target;
@@ -203,12 +203,16 @@ fn wait_and_report(
     }
 }
 
+/// Returns the children of all daemons. If a query fails, a warning says that `what` is missing.
+fn children(target: &Target, what: &str) -> Vec<ChildState> {
+    let Ok(client) = target.client() else { return Vec::new() };
+    let status = |endpoint| or_warn(client.status(endpoint, ""), what);
+    client.endpoints().iter().filter_map(status).flat_map(|report| report.rows).collect()
+}
+
 /// Names the children that stay down because an operator has stopped them in an earlier run.
 fn report_stops(target: &Target) {
-    let Ok(client) = target.client() else { return };
-    let reports = client.endpoints().iter().filter_map(|endpoint| client.status(endpoint, "").ok());
-
-    for child in reports.flat_map(|report| report.rows) {
+    for child in children(target, "the services that stay stopped") {
         if child.state == State::Stopped
             && let Some(cause @ Cause::Stopped { saved: false, .. }) = child.cause()
         {
@@ -223,8 +227,6 @@ fn report_stops(target: &Target) {
 
 /// Names the services that are up only after a restart, and returns whether there are any.
 fn report_crashes(target: &Target, since: u64) -> bool {
-    let Ok(client) = target.client() else { return false };
-    let reports = client.endpoints().iter().filter_map(|endpoint| client.status(endpoint, "").ok());
     let has_crashed = |child: &ChildState| {
         child.state == State::Up
             && child.pid.is_some()
@@ -232,8 +234,8 @@ fn report_crashes(target: &Target, since: u64) -> bool {
             // A service that was taken over may have crashed long ago.
             && child.since.is_some_and(|up| up.0 >= since)
     };
-    let crashed: Vec<ChildState> =
-        reports.flat_map(|report| report.rows).filter(has_crashed).collect();
+    let mut crashed = children(target, "the services that have been restarted");
+    crashed.retain(has_crashed);
 
     for child in crashed.iter().take(MAX_CRASHES) {
         let why = printable(child.reason.as_deref().unwrap_or_default());

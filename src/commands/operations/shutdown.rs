@@ -22,7 +22,7 @@ use woodward_host::record::work::{CutWork, WorkAtRisk};
 use woodward_model::util::report::{self, Code, Failure, print_stderr};
 use woodward_runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
 use woodward_server::control::api::{Step, requests};
-use woodward_server::control::client::{Client, Endpoint};
+use woodward_server::control::client::{Client, Endpoint, or_warn};
 use woodward_server::control::resolve::listed;
 use woodward_server::control::target::invalid_response;
 use woodward_server::daemon::existing::keeper_of;
@@ -82,17 +82,21 @@ pub(crate) fn shut_down_with_progress(
     let has_exited =
         || !(is_running(keeper, started) || is_in_container && endpoint.socket.exists());
 
-    // If the daemon does not answer, the shutdown request reports that.
-    let rows = client.status(endpoint, "").unwrap_or_default().rows;
-    let mut services = Processes::of(&rows);
+    let status = client.status(endpoint, "");
+    let rows = status.as_ref().map_or(&[][..], |report| &report.rows);
+    let mut services = Processes::of(rows);
     if !request.when_idle {
-        warn_about_work(&rows, &endpoint.daemon.trees);
+        warn_about_work(rows, &endpoint.daemon.trees);
     }
 
     let mut progress = ShutdownProgress::default();
     let streamed =
         follow_shutdown(client, endpoint, request, wait, &has_exited, &mut services, &mut progress);
     let ShutdownProgress { has_begun, unwritten, containers, failed_stops } = progress;
+    // A lost status must not prevent the shutdown. If that has failed too, its error is enough.
+    if has_begun {
+        or_warn(status, "the services that were running before the shutdown");
+    }
     if request.no_wait && has_begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());

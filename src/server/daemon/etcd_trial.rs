@@ -14,7 +14,8 @@ use super::{Args, member, startup};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::{Snapshot, Store};
 use crate::control::api::requests;
-use crate::control::client::call;
+use crate::control::client::{call, if_supported};
+use crate::control::cluster::condition::ClusterReport;
 use crate::control::places::current_socket;
 
 /// The timeouts of the requests are derived from this, so that they fit into the time of a trial
@@ -54,7 +55,7 @@ async fn check_member(
 ) -> Result<(), Failure> {
     let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
     let socket = current_socket(&args.socket, &args.run);
-    let running = call(&socket, requests::Cluster).await.ok();
+    let running = running_cluster(call(&socket, requests::Cluster).await)?;
     if running.as_ref().is_some_and(|report| !report.has_etcd()) {
         // An outage must not prevent the upgrade that repairs it.
         return Ok(());
@@ -79,6 +80,21 @@ async fn check_member(
     );
     Err(Failure::new(Code::Config, message)
         .hint("correct the settings, or restart woodward if the change is intended"))
+}
+
+/// Returns the report of the running daemon, without which the trial cannot tell whether the next
+/// daemon would keep the lease. A daemon that has lost its socket must still be replaceable.
+fn running_cluster(
+    answer: Result<ClusterReport, Failure>,
+) -> Result<Option<ClusterReport>, Failure> {
+    match if_supported(answer) {
+        Ok(report) => Ok(report),
+        Err(problem) if problem.code == Code::NoDaemon => Ok(None),
+        Err(problem) => {
+            let message = format!("cannot get the cluster status: {}", problem.message);
+            Err(Failure::new(problem.code, message))
+        }
+    }
 }
 
 /// Sends a heartbeat whose condition fails. etcd checks the permission and the quota nevertheless.
@@ -119,4 +135,17 @@ async fn read_with(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
 fn refusal(message: String) -> Failure {
     Failure::new(Code::Config, message)
         .hint("check the `etcd` settings, and the certificates and the password that they name")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_query_fails_the_trial_but_a_missing_cluster_or_socket_does_not() {
+        let after = |code| running_cluster(Err(Failure::new(code, "why")));
+        assert!(matches!(after(Code::Failed), Ok(None)));
+        assert!(matches!(after(Code::NoDaemon), Ok(None)));
+        assert!(after(Code::TryAgain).is_err_and(|problem| problem.code == Code::TryAgain));
+    }
 }

@@ -76,7 +76,12 @@ pub(super) fn survey(query: &Query) -> Survey {
             }
 
             if query.with_revisions {
-                survey.revisions = read_revisions(&client);
+                match read_revisions(&client) {
+                    Ok(revisions) => survey.revisions = revisions,
+                    Err(problem) => {
+                        survey.problem.get_or_insert(problem.into());
+                    }
+                }
             }
             preview::describe(query, None, &mut survey);
         }
@@ -139,14 +144,17 @@ fn denied_access(places: &Host) -> Option<ApiError> {
     ))
 }
 
-/// Returns `None` if a daemon does not report its revisions.
-fn read_revisions(client: &Client) -> Option<Vec<Revision>> {
+/// Returns `None` if a daemon does not keep revisions.
+fn read_revisions(client: &Client) -> Result<Option<Vec<Revision>>, Failure> {
     let mut all = Vec::new();
     for endpoint in client.endpoints() {
         let request = requests::Revisions { removed: true, ..requests::Revisions::default() };
-        all.extend(client.call(endpoint, request.read_as::<Vec<Revision>>()).ok()?);
+        match client.call_if_supported(endpoint, request.read_as::<Vec<Revision>>())? {
+            Some(revisions) => all.extend(revisions),
+            None => return Ok(None),
+        }
     }
-    Some(all)
+    Ok(Some(all))
 }
 
 fn read_daemons(

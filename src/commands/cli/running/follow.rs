@@ -479,9 +479,13 @@ fn final_summary(
     is_certain: bool,
     error: Option<&str>,
 ) -> String {
-    let Ok(rows) = client.call(endpoint, requests::Status::rows(tree)) else {
-        return String::new();
+    let request = requests::Status::rows(tree);
+    // A tree whose change has failed may have exited, which the error then explains.
+    let rows = match error {
+        Some(_) => client.call(endpoint, request).ok(),
+        None => client.call_or_warn(endpoint, request, &format!("the status of {tree}")),
     };
+    let Some(rows) = rows else { return String::new() };
     let pending = forecast
         .into_iter()
         .flat_map(|it| pending_changes(client, endpoint, it))

@@ -121,7 +121,7 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let can_ask = !args.json && !args.dry_run && stdin().is_terminal() && stdout().is_terminal();
     if can_ask
         && environment.is_none()
-        && let Some(question) = question_about_environment(&client, endpoint, request.clone())
+        && let Some(question) = question_about_environment(&client, endpoint, request.clone())?
     {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
@@ -140,14 +140,23 @@ fn question_about_environment(
     client: &Client,
     endpoint: &Endpoint,
     mut request: Rollback,
-) -> Option<String> {
+) -> Result<Option<String>, Failure> {
     request.environment = Some(Environment::Stored);
     request.terms.dry_run = true;
 
+    let steps = match client.steps(endpoint, request) {
+        Ok(steps) => steps,
+        // The real request could succeed, and would bring back the older values unasked.
+        Err(problem) if matches!(problem.code, Code::NoDaemon | Code::TryAgain) => {
+            return Err(problem);
+        }
+        // The real request reports any other error.
+        Err(_) => return Ok(None),
+    };
+
     let mut number = None;
     let mut names = None;
-    // The real request reports any error.
-    for step in client.steps(endpoint, request).ok()? {
+    for step in steps {
         if let Step::Fact(fact) = step {
             let notice: Notice<'_> = fact.part();
             number = number.or(notice.rollback_to);
@@ -155,11 +164,10 @@ fn question_about_environment(
         }
     }
 
-    Some(format!(
-        "Revision {} has older values of {}. Keep the current values?",
-        number?,
-        printable(&names?)
-    ))
+    Ok(number.zip(names).map(|(number, names)| {
+        let names = printable(&names);
+        format!("Revision {number} has older values of {names}. Keep the current values?")
+    }))
 }
 
 fn confirm(question: &str) -> Result<bool, Failure> {

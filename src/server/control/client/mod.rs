@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use woodward_host::record::analysis::condition::{Condition, Report};
 use woodward_host::record::analysis::problems::ProblemList;
-use woodward_model::util::report::{Code, Failure, print_stderr};
+use woodward_model::util::report::{Code, Failure};
 use woodward_model::util::task::spawn;
 
 pub use super::api::encode;
@@ -42,7 +42,7 @@ pub(crate) use request::with_requester;
 pub use request::{act_for, replaceable_daemon_pid};
 pub use request::{ask, lines, open, silent};
 pub(crate) use route::Route;
-pub use route::{IntoRoute, call, call_within, forward, if_supported, is_unsupported};
+pub use route::{IntoRoute, call, call_within, forward, if_supported, is_unsupported, or_warn};
 
 /// How long a response must pause before [`Client::follow_until_exit`] checks for the exit.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -215,10 +215,7 @@ impl Client {
         request: impl IntoRoute<Output = T>,
         what: &str,
     ) -> Option<T> {
-        self.call_if_supported(endpoint, request).unwrap_or_else(|problem| {
-            print_stderr(format_args!("warning: cannot get {what}: {}", problem.message));
-            None
-        })
+        or_warn(self.call(endpoint, request), what)
     }
 
     /// Sends a GET request to one daemon and parses the JSON response.

@@ -8,7 +8,7 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use woodward_host::record::state::ChildState;
-use woodward_model::util::report::{Code, Failure};
+use woodward_model::util::report::{Code, Failure, print_stderr};
 
 use super::request;
 use crate::control::api::requests::{self, Operation};
@@ -137,4 +137,12 @@ pub fn if_supported<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure>
         Err(problem) if is_unsupported(&problem) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Like [`if_supported`], but prints a failure as a warning, which says that `what` is missing.
+pub fn or_warn<T>(result: Result<T, Failure>, what: &str) -> Option<T> {
+    if_supported(result).unwrap_or_else(|problem| {
+        print_stderr(format_args!("warning: cannot get {what}: {}", problem.message));
+        None
+    })
 }

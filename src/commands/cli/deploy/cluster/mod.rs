@@ -26,7 +26,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use woodward_model::util::report::{self, Code, Failure};
 use woodward_server::control::api::requests;
-use woodward_server::control::client::{Client, Endpoint, IntoRoute};
+use woodward_server::control::client::{Client, Endpoint, IntoRoute, or_warn};
 use woodward_server::control::cluster::condition::ClusterReport;
 use woodward_server::control::cluster::status::ClusterStatus;
 use woodward_server::control::target::Target;
@@ -183,10 +183,10 @@ impl Connection {
         }
     }
 
-    /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does
-    /// not respond.
+    /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker. A
+    /// failure is printed as a warning.
     fn report(&self) -> Option<ClusterReport> {
-        self.get(requests::Cluster).ok().flatten()
+        or_warn(self.get(requests::Cluster), "the cluster status").flatten()
     }
 
     /// Warns of the groups that would no longer survive the loss of their hosts, unlike `before`.
