@@ -230,17 +230,19 @@ mod tests {
         let answers = UnixListener::bind(dir.path().join("b.sock")).unwrap();
         std::thread::spawn(move || {
             for (n, mut stream) in answers.incoming().flatten().enumerate() {
-                let _ = stream.read(&mut [0; 4096]);
-                // Every request gets a different row. For the usage request this is not a valid
-                // response.
+                let mut request = [0; 4096];
+                let _ = stream.read(&mut request);
+                // Every request for the status gets a different row, and there is no other route.
                 let mut row = serde_json::to_value(blank(&format!("b/{n}"))).unwrap();
                 row["condition"] = "stopped".into();
-                let body = serde_json::to_string(&[row]).unwrap();
-                let _ = write!(
-                    stream,
-                    "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
-                    body.len()
-                );
+                let (status, body) = if request.starts_with(b"GET /v1/status") {
+                    ("200 OK", serde_json::to_string(&[row]).unwrap())
+                } else {
+                    ("400 Bad Request", r#"{"error":"no such endpoint","code":64}"#.to_owned())
+                };
+                let length = body.len();
+                let _ =
+                    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
             }
         });
         let runtime = vec![dir.path().to_owned()];
