@@ -96,7 +96,7 @@ enum CliCommand {
 }
 
 /// Parses the command line and runs the command.
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     if let Some(code) = entry::run_without_parser() {
         return code;
     }

@@ -120,31 +120,31 @@ mod etc_files {
 
     /// Returns the user with this name, if there is one.
     #[cfg(not(feature = "full"))]
-    pub(crate) fn user(name: &str) -> io::Result<Option<User>> {
+    pub fn user(name: &str) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.name == name))
     }
 
     /// Returns the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
-    pub(crate) fn user_numbered(uid: u32) -> io::Result<Option<User>> {
+    pub fn user_numbered(uid: u32) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.uid == uid))
     }
 
     /// Returns the GID of the group with this name, if there is one.
     #[cfg(not(feature = "full"))]
-    pub(crate) fn group(name: &str) -> io::Result<Option<u32>> {
+    pub fn group(name: &str) -> io::Result<Option<u32>> {
         Ok(groups(&read("/etc/group")?).find(|(group, ..)| *group == name).map(|(_, gid, _)| gid))
     }
 
     /// Returns all groups of the named user, including `gid`.
     #[cfg(not(feature = "full"))]
-    pub(crate) fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
+    pub fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
         Ok(all_groups(&read("/etc/group")?, name, gid))
     }
 
     /// Returns the home directory and shell of the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
-    pub(crate) fn login(uid: u32) -> io::Result<Option<Login>> {
+    pub fn login(uid: u32) -> io::Result<Option<Login>> {
         Ok(logins(&read("/etc/passwd")?).find(|(number, _)| *number == uid).map(|(_, login)| login))
     }
 

@@ -59,7 +59,7 @@ pub(crate) fn read<'t>(
 
 /// Like [`read`], for files on the disk that are about to take effect. `given` are the paths by
 /// which they were named, and `earlier` returns the services of the last revision of a file and ID.
-pub(crate) fn admit<'t>(
+pub fn admit<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
     given: &[PathBuf],

@@ -2,7 +2,7 @@
 //! for a regex library.
 
 /// A pattern, which cannot be created in this build.
-pub(crate) enum Matcher {}
+pub enum Matcher {}
 
 impl Matcher {
     pub(super) fn new(_: &str) -> Result<Matcher, String> {
