@@ -14,7 +14,7 @@ use axum::response::Response;
 use http_body_util::channel::{Channel, SendError, Sender};
 use woodward_host::record::Line;
 use woodward_host::record::format::is_within;
-use woodward_host::record::log_search::filter::{Filter, Options};
+use woodward_host::record::log_search::filter::{Filter, parse_pattern};
 use woodward_host::record::log_search::search::StreamKey;
 use woodward_host::record::output::stores::Store;
 use woodward_model::util::report::{Code, Failure};
@@ -227,14 +227,13 @@ fn all_lines(paths: &[String]) -> requests::Logs {
 
 impl LogQuery {
     fn filter(&self) -> Result<Filter, Failure> {
-        let options = Options { since: None, until: None, grep: self.grep.clone() };
-        let filter = Filter::new(&options)?;
+        let grep = self.grep.as_ref().map(|text| parse_pattern("the pattern", text)).transpose()?;
         let since = self.since.unwrap_or(0);
         let until = self.until.unwrap_or(u64::MAX);
         if since > until {
             return Err(Failure::usage("cannot use this time range: it ends before it begins"));
         }
-        Ok(Filter { since, until, ..filter })
+        Ok(Filter { since, until, grep })
     }
 
     pub(super) fn paths(&self) -> Vec<&str> {

@@ -238,7 +238,11 @@ mod tests {
                 let (status, body) = if request.starts_with(b"GET /v1/status") {
                     ("200 OK", serde_json::to_string(&[row]).unwrap())
                 } else {
-                    ("400 Bad Request", r#"{"error":"no such endpoint","hint":null,"code":64,"paths":[]}"#.to_owned())
+                    (
+                        "400 Bad Request",
+                        r#"{"error":"no such endpoint","hint":null,"code":64,"paths":[]}"#
+                            .to_owned(),
+                    )
                 };
                 let length = body.len();
                 let _ =

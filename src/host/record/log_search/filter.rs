@@ -57,6 +57,14 @@ pub fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
     }
 }
 
+/// Parses a regular expression. An error calls it `name`.
+pub fn parse_pattern(name: &str, text: &str) -> Result<Matcher, Failure> {
+    Matcher::new(text).map_err(|why| {
+        Failure::usage(format!("cannot read {name} {text}: {why}"))
+            .hint("put a backslash before a special character to match it literally")
+    })
+}
+
 impl Filter {
     /// Parses the options.
     pub fn new(options: &Options) -> Result<Filter, Failure> {
@@ -71,12 +79,7 @@ impl Filter {
             )
             .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));
         }
-        let grep = options.grep.as_ref().map(|text| {
-            Matcher::new(text).map_err(|why| {
-                Failure::usage(format!("cannot read --grep {text}: {why}"))
-                    .hint("put a backslash before a special character to match it literally")
-            })
-        });
+        let grep = options.grep.as_ref().map(|text| parse_pattern("--grep", text));
         // An explicit `--since` counts as a range even if it is before 1970.
         Ok(Filter {
             since: since.max(options.since.is_some().into()),
