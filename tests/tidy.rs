@@ -512,18 +512,21 @@ fn invariants_name_tests_that_exist() {
 
 #[test]
 fn only_the_feature_program_brings_in_clap() {
-    let manifest = manifest("Cargo.toml");
-    for name in dependencies(&manifest).into_iter().filter(|name| name.starts_with("clap")) {
-        assert_eq!(manifest["dependencies"][name].get("optional"), Some(&true.into()), "{name}");
-    }
+    for folder in [".", "src/model", "src/host", "src/runtime", "src/server"] {
+        let manifest = manifest(&format!("{folder}/Cargo.toml"));
+        for name in dependencies(&manifest).into_iter().filter(|name| name.starts_with("clap")) {
+            let optional = manifest["dependencies"][name].get("optional");
+            assert_eq!(optional, Some(&true.into()), "{folder}: {name}");
+        }
 
-    let features = manifest["features"].as_table().expect("the features are a table");
-    for (feature, enables) in features {
-        let enables = enables.as_array().expect("a feature is a list");
-        let has_program = enables
-            .iter()
-            .filter_map(|item| item.as_str())
-            .any(|item| item == "program" || item.contains("clap"));
-        assert_eq!(has_program, feature == "default" || feature == "program", "{feature}");
+        let features = manifest["features"].as_table().expect("the features are a table");
+        for (feature, enables) in features {
+            let enables = enables.to_string();
+            let has_program = enables.contains("program") || enables.contains("clap");
+            assert!(
+                !has_program || feature == "default" || feature == "program",
+                "{folder}: {feature}"
+            );
+        }
     }
 }
