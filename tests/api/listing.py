@@ -77,6 +77,19 @@ class Library:
         ref = self.definitions.get((*summary["path"], summary["kind"])) if summary else None
         return ref if ref and str(ref.id) in self.crates[ref.crate]["index"] else None
 
+    def conversions(self, ref: Ref) -> Iterator[Ref]:
+        """Yields the impls in other crates whose trait takes this type as an argument. rustdoc lists them only within one crate."""
+        for name, crate in self.crates.items():
+            for number, item in crate["index"].items():
+                block = item["inner"].get("impl")
+                if name == ref.crate or not block or block["blanket_impl"] or not block["trait"] or not block["trait"]["args"]:
+                    continue
+                arguments = block["trait"]["args"].get("angle_bracketed", {}).get("args", [])
+                paths = [argument.get("type", {}).get("resolved_path") for argument in arguments if isinstance(argument, dict)]
+                is_listed = self.resolve(name, block["for"].get("resolved_path", {}).get("id")) in self.names
+                if is_listed and any(path and self.resolve(name, path["id"]) == ref for path in paths):
+                    yield Ref(name, int(number))
+
     def export(self, ref: Ref, path: str, parents: tuple[Ref, ...]) -> None:
         self.paths.setdefault(ref, set()).add(path)
         if "module" in self.item(ref)["inner"]:
@@ -135,7 +148,7 @@ class Printer:
     """Describes one item. Parameters lose their names, because renaming one breaks no program."""
 
     def __init__(self, library: Library, ref: Ref) -> None:
-        self.library, self.crate, self.item = library, ref.crate, library.item(ref)
+        self.library, self.ref, self.crate, self.item = library, ref, ref.crate, library.item(ref)
         self.path = library.names[ref]
         self.parameters: dict[str, str] = {}
         self.self_type = "Self"
@@ -215,7 +228,10 @@ class Printer:
     def impls(self, numbers: list[int], is_of_trait: bool = False) -> list[str]:
         lines: list[str] = []
         plain_traits = []
-        for block in (member["inner"]["impl"] for member in self.members(numbers)):
+        blocks = [(self.ref.crate, member) for member in self.members(numbers)]
+        blocks += [(ref.crate, self.library.item(ref)) for ref in self.library.conversions(self.ref)]
+        for crate, item in blocks:
+            self.crate, block = crate, item["inner"]["impl"]
             if block["blanket_impl"] or block["is_negative"]:
                 continue
             if block["trait"] and block["trait"]["path"].rpartition("::")[2] in IGNORED_TRAITS:
