@@ -9,7 +9,7 @@
 //! Rendering is a pure function of the plan and the [`Options`]. It reads no clock, disk or
 //! environment, so the same input always gives the same bytes.
 //!
-//! Every line of a unit records the tree key and the rule that produced it ([`Why`]). Anything that
+//! Every line of a unit records the tree key and the rule that produced it (`Why`). Anything that
 //! the target systemd release cannot express is reported as a [`Deviates`].
 
 pub mod auto;

@@ -659,7 +659,7 @@ pub struct Program {
     /// The sandbox restrictions.
     pub sandbox: Sandbox,
     /// Whether the service belongs to a failover group. It is then started only while the
-    /// [`lease`] is valid, and the kernel kills it if the keeper dies.
+    /// lease is valid, and the kernel kills it if the keeper dies.
     pub bound: Bound,
 }
 

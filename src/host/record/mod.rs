@@ -571,7 +571,7 @@ impl Record {
         lines.into_iter().map(|(_, line)| Arc::new(line)).collect()
     }
 
-    /// Like [`Record::dropped`], for all children at and below `top` that have dropped lines.
+    /// Returns the number of dropped lines of each child at and below `top` that has any.
     pub fn dropped_within(&self, top: &str) -> BTreeMap<Arc<str>, u64> {
         let mut counts = BTreeMap::new();
         for source in self.0.streams.locked().within(&[top.to_owned()]) {

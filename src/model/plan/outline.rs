@@ -66,7 +66,7 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
 #[cfg(feature = "full")]
 pub const SMALL_GROUP: usize = 30;
 
-/// Returns the length of each of the [`groups`] without building the large ones, which would take
+/// Returns the size of each child's restart group without building the large ones, which would take
 /// quadratic time. Above [`SMALL_GROUP`], the size of a group of dependents is a lower bound.
 #[cfg(feature = "full")]
 pub fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
@@ -111,7 +111,7 @@ pub fn is_cyclic(children: &[Child]) -> bool {
     in_start_order(&predecessors(children)).len() < children.len()
 }
 
-/// Like [`slowest_stop`], but includes the `after_stop` hooks of these workers.
+/// Returns the chain of children that takes longest to stop, including their `after_stop` hooks.
 pub fn slowest_stop_with_hooks(
     supervisor: &Supervisor,
     workers: &[WorkerPlan],
@@ -182,7 +182,7 @@ pub fn after_stop_timeout(shutdown: Duration) -> Duration {
     if shutdown.is_zero() { SHORT_SHUTDOWN } else { shutdown }
 }
 
-/// Returns the total time of a chain from [`slowest_stop`], or `None` if there is no limit.
+/// Returns the total time of a chain from [`slowest_stop_with_hooks`], or `None` without a limit.
 pub fn total(chain: &[(usize, Option<Duration>)]) -> Option<Duration> {
     chain
         .iter()

@@ -60,7 +60,7 @@ impl Answers {
     }
 }
 
-/// Like [`find`], but also returns the error for daemons that did not respond.
+/// Finds the daemons, and also returns the error for those that did not respond.
 pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Failure> {
     let connections = Connections::default();
     match socket {

@@ -4,7 +4,7 @@
 use woodward_keeper::wire::lease as renewals;
 
 /// The netlink messages with which the keeper renews and removes a virtual address or a gate entry.
-/// See [`crate::os::net`].
+/// See [`crate::os::failover::net`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// `NETLINK_ROUTE` or `NETLINK_NETFILTER`.

@@ -162,7 +162,7 @@ pub fn availability(&Replay { facts, path, since, now, live }: &Replay<'_>) -> A
     availability_in(&timeline::build(facts, None, now, live), &Asked { path, since, now })
 }
 
-/// Like [`availability`], but uses timelines instead of the query's events.
+/// Returns the availability of the children that `asked` names.
 pub fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
     let begin = lines.begin;
     let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
@@ -191,7 +191,7 @@ pub fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
     Availability { records_since: begin, since, until: asked.now, rows }
 }
 
-/// Like [`stretches`], but uses timelines instead of the query's events.
+/// Returns the stretches of the path that `asked` names.
 pub fn stretches_in(lines: &Timelines, asked: &Asked<'_>) -> Vec<Stretch> {
     let since = asked.since.unwrap_or(0);
     let spans = timeline_for(lines, asked.path);
