@@ -37,8 +37,10 @@ fn record_commit() {
     };
 
     println!("cargo:rustc-env=WOODWARD_COMMIT={}", commit.unwrap_or_default());
-    println!("cargo:rerun-if-changed=src");
-    for file in watched {
+    // An edit of a manifest or of the lock file changes the program, as an edit of a source does.
+    // Cargo would run this script in every build if it watched a missing file.
+    let inputs = ["src", "Cargo.toml", "Cargo.lock"].map(|name| root.join(name));
+    for file in inputs.into_iter().filter(|path| path.exists()).chain(watched) {
         println!("cargo:rerun-if-changed={}", file.display());
     }
 }
