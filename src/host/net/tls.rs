@@ -516,24 +516,26 @@ pub mod real {
 
     /// A placeholder for builds without TLS support. It cannot be constructed.
     #[derive(Clone, Debug)]
-    pub(crate) struct Tls(Infallible);
+    pub struct Tls(Infallible);
 
     impl Tls {
         /// Always fails, because TLS support is not built in.
-        pub(crate) fn open(_: &Files) -> Result<Tls, TlsError> {
+        pub fn open(_: &Files) -> Result<Tls, TlsError> {
             Err(TlsError::LeftOut)
         }
 
         /// Cannot be called, because no `Tls` value exists.
-        pub(crate) async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
+        pub async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
             match self.0 {}
         }
 
-        pub(crate) fn expiries(&self) -> Vec<(String, u64)> {
+        /// Cannot be called, because no `Tls` value exists.
+        pub fn expiries(&self) -> Vec<(String, u64)> {
             match self.0 {}
         }
 
-        pub(crate) async fn server_expiry(&self, _: &str, _: TcpStream) -> Option<u64> {
+        /// Cannot be called, because no `Tls` value exists.
+        pub async fn server_expiry(&self, _: &str, _: TcpStream) -> Option<u64> {
             match self.0 {}
         }
     }
