@@ -1,3 +1,6 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(woodward_commands::fuzz::keeper_wire, data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
+    woodward_commands::fuzz::keeper_wire,
+    data
+));

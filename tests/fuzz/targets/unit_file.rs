@@ -1,3 +1,6 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(woodward_commands::fuzz::unit_file, data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(
+    woodward_commands::fuzz::unit_file,
+    data
+));
