@@ -275,7 +275,7 @@ lint-rust:
 # The small build has modules of its own, which no other build compiles. Its placeholder for the cluster is `Copy`, unlike the real one.
 lint-small:
 	cargo clippy --no-default-features --features program --bin woodward -- -D warnings -A clippy::clone_on_copy
-# So has the build of `make try`, which lacks TLS.
+# The build of `make try` has a placeholder for TLS, which no other build of the suite compiles.
 	cargo check --no-default-features --features program,full --bin woodward
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.

@@ -97,7 +97,7 @@ fn a_full_disk_and_a_power_cut_lose_no_acknowledged_alert() {
     });
     disk.make_room();
 
-    // The file system frees the blocks of a deleted file only after a while.
+    // The file system may need a moment to free the blocks of the deleted file.
     site.bed.wait("an alert to be acknowledged", |_| send_alert(&site, "after"));
     assert!(send_alert(&site, "after"), "a repeated alert is acknowledged again");
     disk.cut_power();
