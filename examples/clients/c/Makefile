@@ -4,7 +4,7 @@ LIBDIR ?= $(PREFIX)/lib
 BUILD ?= build
 CFLAGS ?= -O2 -g
 CXXFLAGS ?= -O2 -g
-VERSION = 0.10.0
+VERSION = 0.11.0
 SONAME = libwoodward-client.so.0
 
 WARNINGS = -Wall -Wextra -Wpedantic
