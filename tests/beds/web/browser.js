@@ -1,27 +1,13 @@
 // Launches a headless browser with one page, for the scripts in this directory.
 
-import { accessSync, constants, readFileSync } from "node:fs";
-import { delimiter, join } from "node:path";
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { chromium } from "playwright-core";
 
-/**
- * Returns the path of Chromium, from CHROMIUM or PATH. The headless shell is preferred, because it starts in
- * half the time.
- */
+/** Returns the path of the browser. */
 function found() {
-  const names = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
-  const directories = (process.env.PATH ?? "").split(delimiter);
-  const all = [process.env.CHROMIUM, ...names.flatMap((name) => directories.map((one) => join(one, name)))];
-  const there = all.find((file) => {
-    try {
-      accessSync(file ?? "", constants.X_OK);
-      return true;
-    } catch {
-      return false;
-    }
-  });
-  if (!there) throw new Error("cannot find Chromium: tests/beds/web/install");
-  return there;
+  return execFileSync(join(import.meta.dirname, "chromium"), { encoding: "utf8" }).trim();
 }
 
 /**
