@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::support::bed::{Bed, repository};
 
 /// Builds a repository of three packages: `ww-service` enables and starts a service, `ww-rival`
-/// conflicts with it, and `ww-plain` does nothing.
+/// conflicts with it, and `ww-plain` provides `ww-rival`.
 const SETUP: &str = r#"
 set -e
 mount -t tmpfs layers layers
@@ -23,6 +23,7 @@ for name in service rival plain; do
   printf 'Package: ww-%s\nVersion: 1\nArchitecture: all\nMaintainer: none\nDescription: test\n' $name >$name/DEBIAN/control
 done
 echo 'Conflicts: ww-service' >>rival/DEBIAN/control
+echo 'Provides: ww-other (= 1), ww-rival' >>plain/DEBIAN/control
 mkdir -p service/lib/systemd/system
 printf '[Socket]\nListenStream=/run/ww\n[Install]\nWantedBy=sockets.target\n' >service/lib/systemd/system/ww.socket
 printf '#!/bin/sh\ndeb-systemd-helper enable ww.socket\n/usr/sbin/policy-rc.d ww start; echo $? >/run/policy\n' >service/DEBIAN/postinst
@@ -52,6 +53,9 @@ echo n | script -qc "$0 ww-plain" /dev/null | grep 'nothing was installed'
 if installed ww-plain; then exit 1; fi
 echo y | script -qc "$0 ww-plain" /dev/null
 installed ww-plain
+
+"$0" ww-rival
+installed ww-service
 "#;
 
 #[test]
