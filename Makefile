@@ -274,9 +274,11 @@ lint-rust:
 
 # The small build has modules of its own, which no other build compiles. Its placeholder for the cluster is `Copy`, unlike the real one.
 lint-small:
-	cargo clippy --no-default-features --features program --bin woodward -- -D warnings -A clippy::clone_on_copy
-# The build of `make try` has a placeholder for TLS, which no other build of the suite compiles.
-	cargo check --no-default-features --features program,full --bin woodward
+	cargo clippy --profile $(LINT_PROFILE) --no-default-features --features program --bin woodward -- -D warnings -A clippy::clone_on_copy
+
+# The build of `make try` has a placeholder for TLS, which no other build compiles.
+lint-first-look:
+	cargo check --profile $(LINT_PROFILE) --no-default-features --features program,full --bin woodward
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
 lint-ractor:
@@ -288,8 +290,8 @@ embed-check:
 	cargo clippy --package woodward --no-default-features --features full --lib -- -D warnings
 	cargo test --package woodward --no-default-features --features program --test embed
 
-.PHONY: lint-small lint-api lint-scripts lint-crates
-lint: lint-rust lint-small lint-api lint-scripts lint-ractor lint-crates
+.PHONY: lint-small lint-first-look lint-api lint-scripts lint-crates
+lint: lint-rust lint-small lint-first-look lint-api lint-scripts lint-ractor lint-crates
 
 lint-api:
 	tests/api/check --profile $(LINT_PROFILE)
