@@ -132,6 +132,23 @@ fn a_binary_that_fails_its_trial_run_changes_nothing() {
 }
 
 #[test]
+fn a_refusal_names_its_daemon_among_several() {
+    let child = "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n";
+    let [mut bed, other] = ["t", "u"].map(|id| Bed::up(&format!("id = '{id}'\n{child}")));
+    bed.share_runtime_directory(&other);
+
+    let mut upgrade = bed.command();
+    upgrade.env_remove("WOODWARD_SOCKET").args(["upgrade", "/bin/false"]);
+    let output = upgrade.output().expect("the program starts");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    for tree in ["t", "u"] {
+        assert!(errors.contains(&format!("{tree}: cannot upgrade to /bin/false")), "{errors}");
+    }
+    other.stop();
+    bed.stop();
+}
+
+#[test]
 fn repeated_upgrades_under_load_lose_and_duplicate_nothing() {
     let bed = Bed::started(&crash_looping_tree(6));
     bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));

@@ -245,6 +245,16 @@ impl Bed {
         command
     }
 
+    /// Makes clients that use this bed's settings, and name no socket, find both daemons.
+    pub fn share_runtime_directory(&mut self, other: &Bed) {
+        let sockets = self.path().join("sockets");
+        fs::create_dir(&sockets).expect("a directory can be made");
+        for (bed, name) in [(&*self, "t.sock"), (other, "u.sock")] {
+            std::os::unix::fs::symlink(bed.socket(), sockets.join(name)).expect("a link");
+        }
+        self.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
+    }
+
     /// Returns the test directory.
     pub fn path(&self) -> &Path {
         self.dir.path()

@@ -77,7 +77,7 @@ impl Console {
 
     /// Starts a console for both daemons, with the settings of the first.
     fn for_both(bed: &mut Bed, other: &Bed) -> Console {
-        share_runtime_directory(bed, other);
+        bed.share_runtime_directory(other);
         Console::start_with(bed, &[], |command| command.env_remove("WOODWARD_SOCKET"))
     }
 
@@ -390,16 +390,6 @@ fn environment_secrets_appear_in_no_response() {
     bed.stop();
 }
 
-/// Makes clients that use the settings of `bed`, and name no socket, find both daemons.
-fn share_runtime_directory(bed: &mut Bed, other: &Bed) {
-    let sockets = bed.path().join("sockets");
-    std::fs::create_dir(&sockets).expect("a directory");
-    for (bed, name) in [(&*bed, "t.sock"), (other, "u.sock")] {
-        std::os::unix::fs::symlink(bed.socket(), sockets.join(name)).expect("a link");
-    }
-    bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
-}
-
 /// Returns a tree with one service that prints a line.
 fn tree_with_output(id: &str) -> String {
     format!(
@@ -431,7 +421,7 @@ fn following_several_daemons_starts_with_past_events_in_time_order() {
     bed.client_ok(&["restart", "t/a"]);
     let count = |bed: &Bed| bed.client_ok(&["events", "--json"]).lines().count();
     let all = count(&bed) + count(&other);
-    share_runtime_directory(&mut bed, &other);
+    bed.share_runtime_directory(&other);
     let mut command = bed.command();
     command.args(["events", "-f", "--json"]).env_remove("WOODWARD_SOCKET").stdout(Stdio::piped());
     let mut follower = command.spawn().expect("the program can be started");

@@ -98,7 +98,7 @@ fn check_files_on_disk(applied: &Applied, running: &[Plan]) -> Result<(), Failur
     let errors = errors.join("\n");
     let message = format!("the next start would refuse these tree files:\n{errors}");
     Err(Failure::new(Code::Config, message)
-        .hint("correct the files, run woodward apply, and repeat the upgrade"))
+        .hint("correct the files, run woodward apply FILE, and repeat the upgrade"))
 }
 
 fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {

@@ -78,10 +78,15 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         let asked = client.follow(endpoint, request.read_as(), |_| Ok(()));
         let lives =
             || client.call(endpoint, requests::About).is_ok_and(|d| d.pid == endpoint.daemon.pid);
-        if let Err(problem) = asked
+        if let Err(mut problem) = asked
             && lives()
         {
-            // The daemon refused and keeps running unchanged. The other daemons are still upgraded.
+            // The daemon refused and keeps running unchanged. The other daemons are still upgraded,
+            // so the error must say which one it is about.
+            if client.endpoints().len() > 1 {
+                let trees = endpoint.daemon.trees.join(", ");
+                problem.message = format!("{trees}: {}", problem.message);
+            }
             left_out(problem);
             continue;
         }
