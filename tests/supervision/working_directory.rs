@@ -164,6 +164,18 @@ fn an_upgrade_that_would_move_a_service_fails_until_its_directory_is_written() {
 }
 
 #[test]
+fn an_upgrade_names_a_move_beside_a_refused_file() {
+    let bed = up(prepared(SLEEPER), &["site/t.toml"]);
+    pretend_earlier_defaults(&bed);
+    bed.write("site/t.toml", &format!("{SLEEPER}listen = [{{ unix = 'a.sock' }}]\n"));
+
+    let refused = bed.client(&["upgrade"]);
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert!(text.contains("needs `mode`") && text.contains("t/a, from "), "{text}");
+    bed.stop();
+}
+
+#[test]
 fn an_upgrade_names_the_oneshots_that_are_no_longer_retried_once() {
     let oneshot =
         |id: &str| format!("[[child]]\nid = '{id}'\nkind = 'oneshot'\ncommand = 'true'\n");

@@ -68,11 +68,18 @@ fn load_for_trial(
     let may_move = applied.has_earlier_defaults();
     let applied = applied.with_trees(settings::boot::all_directories(Some(settings)));
     let (plans, warnings) = load_applied_trees(&applied)?;
-    check_files_on_disk(&applied, &plans)?;
-    if may_move {
-        super::moved_services::check(&applied, &plans)?;
+
+    let refused = check_files_on_disk(&applied, &plans);
+    let moved = if may_move { super::moved_services::check(&applied, &plans) } else { Ok(()) };
+    match (refused, moved) {
+        (Ok(()), Ok(())) => Ok((plans, warnings)),
+        (Err(failure), Ok(())) | (Ok(()), Err(failure)) => Err(failure),
+        // A package has already replaced the program, so the operator must learn of both before the
+        // next boot.
+        (Err(refused), Err(moved)) => {
+            Err(Failure { message: format!("{}\n{}", refused.message, moved.message), ..moved })
+        }
     }
-    Ok((plans, warnings))
 }
 
 /// Fails if this binary would refuse the files of the `running` trees at their next start. Files
