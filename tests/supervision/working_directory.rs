@@ -148,6 +148,7 @@ fn an_upgrade_that_would_move_a_service_fails_until_its_directory_is_written() {
     let text = String::from_utf8_lossy(&refused.stderr);
     let line = format!("working_directory = \"{}\"", bed.path().display());
     assert!(!refused.status.success() && text.contains(&line) && text.contains("t/a"), "{text}");
+    assert!(text.contains("with \"/\" if its `user` cannot enter"), "{text}");
 
     bed.write("site/t.toml", &format!("{SLEEPER}{line}\n"));
     bed.client_ok(&["apply"]);

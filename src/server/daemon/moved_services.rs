@@ -55,7 +55,7 @@ pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
         lines.join("\n")
     );
     Err(Failure::new(Code::Config, message).hint(format!(
-        "write that line in the table of each service and apply it with {}, which restarts them once; then repeat the upgrade",
+        "write that line in the table of each service, but with \"/\" if its `user` cannot enter that directory; apply it with {}, which restarts them once; then repeat the upgrade",
         commands.join(" and ")
     )))
 }
