@@ -19,14 +19,14 @@ use woodward_server::cluster::store::codec::{self, Prefix};
 use woodward_server::{alert, control};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
-pub(crate) fn tree_expression(data: &[u8]) {
+pub fn tree_expression(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     tree::fuzz::expression(&text);
     tree::fuzz::variables(&text);
 }
 
 /// Parses an environment file as woodward does, and as each importer does.
-pub(crate) fn environment_file(data: &[u8]) {
+pub fn environment_file(data: &[u8]) {
     tree::fuzz::environment_file(data);
     import::fuzz::environment_file(data);
 
@@ -36,23 +36,23 @@ pub(crate) fn environment_file(data: &[u8]) {
 }
 
 /// Parses a `supervisord.conf` and converts it to a tree.
-pub(crate) fn ini(data: &[u8]) {
+pub fn ini(data: &[u8]) {
     import::fuzz::ini(data);
 }
 
 /// Parses a crontab and converts it to a tree.
-pub(crate) fn crontab(data: &[u8]) {
+pub fn crontab(data: &[u8]) {
     crontab::fuzz::crontab(data);
 }
 
 /// Reads the copy of the applied configuration, and removes its trees.
-pub(crate) fn applied_copy(data: &[u8]) {
+pub fn applied_copy(data: &[u8]) {
     runtime::recovery::applied::fuzz::applied_copy(data);
 }
 
 /// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of
 /// the daemon.
-pub(crate) fn revisions(data: &[u8]) {
+pub fn revisions(data: &[u8]) {
     runtime::changes::fuzz(data);
 }
 
@@ -72,7 +72,7 @@ fn split_files(first: &str, data: &[u8]) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Loads, lints and imports unit files. A line `## NAME -> TARGET` is a link.
-pub(crate) fn unit_file(data: &[u8]) {
+pub fn unit_file(data: &[u8]) {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
     for (name, text) in split_files("a.service", data) {
@@ -102,7 +102,7 @@ pub(crate) fn unit_file(data: &[u8]) {
 }
 
 /// Parses a calendar expression and computes due times. A second line gives the time to start from.
-pub(crate) fn calendar(data: &[u8]) {
+pub fn calendar(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (expression, after) = text.split_once('\n').unwrap_or((&text, ""));
     for rendered in
@@ -114,7 +114,7 @@ pub(crate) fn calendar(data: &[u8]) {
 
 /// Parses the input as fstab and as the kernel's mount table. Mount points must survive a round
 /// trip.
-pub(crate) fn mount_table(data: &[u8]) {
+pub fn mount_table(data: &[u8]) {
     let listed = fstab::parse(data).into_iter().map(|point| point.path);
     for path in listed.chain(mounts::parse(data).into_iter().map(|mount| mount.point)) {
         let bytes = path.as_os_str().as_encoded_bytes();
@@ -125,23 +125,23 @@ pub(crate) fn mount_table(data: &[u8]) {
 }
 
 /// Parses an sd_notify message.
-pub(crate) fn notify(data: &[u8]) {
+pub fn notify(data: &[u8]) {
     os::channels::notify::fuzz::message(&String::from_utf8_lossy(data));
 }
 
 /// Reads the reply to a `corbaloc` probe, and parses the input as a reference.
-pub(crate) fn giop_reply(data: &[u8]) {
+pub fn giop_reply(data: &[u8]) {
     runtime::probes::readiness::fuzz::giop_reply(data);
 }
 
 /// Reads the response to an `http` probe, and resolves its redirect.
-pub(crate) fn http_reply(data: &[u8]) {
+pub fn http_reply(data: &[u8]) {
     runtime::probes::readiness::fuzz::http_reply(data);
 }
 
 /// Decodes a message as requests to the keeper and as its reports. Each record must survive a round
 /// trip.
-pub(crate) fn keeper_wire(data: &[u8]) {
+pub fn keeper_wire(data: &[u8]) {
     let data = &data[..data.len().min(MESSAGE)];
     let (Ok(mut orders), Ok(mut reports)) = (Records::of(data), Records::of(data)) else { return };
     let mut message = Message::default();
@@ -161,14 +161,14 @@ pub(crate) fn keeper_wire(data: &[u8]) {
 }
 
 /// Decodes a datagram that arrives at the failsafe port.
-pub(crate) fn failsafe_message(data: &[u8]) {
+pub fn failsafe_message(data: &[u8]) {
     woodward_server::cluster::failsafe::fuzz(data);
 }
 
 /// Reads the input as a state log, as a history, and as the keys and values of a cluster.
 ///
 /// The fuzzer cannot guess checksums, so each line is also framed as one record.
-pub(crate) fn stored_state(data: &[u8]) {
+pub fn stored_state(data: &[u8]) {
     let lines: Vec<&[u8]> = data.split(|byte| *byte == b'\n').collect();
     runtime::fuzz_state_log(data, &lines);
     record::fuzz::history(&lines);
@@ -183,12 +183,12 @@ pub(crate) fn stored_state(data: &[u8]) {
 }
 
 /// Reads the stored problems and silences, and continues with them.
-pub(crate) fn stored_alerts(data: &[u8]) {
+pub fn stored_alerts(data: &[u8]) {
     alert::monitor::fuzz::stored_alerts(data);
 }
 
 /// Reads a cause that an early release has stored as a sentence.
-pub(crate) fn older_row(data: &[u8]) {
+pub fn older_row(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     text.lines().for_each(record::state::fuzz::cause);
     record::state::fuzz::comment(&text);
@@ -196,7 +196,7 @@ pub(crate) fn older_row(data: &[u8]) {
 
 /// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control
 /// sequences.
-pub(crate) fn log_record(data: &[u8]) {
+pub fn log_record(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     record::log_search::fuzz::journal_record(data);
     record::log_search::fuzz::detached_line(&text);
@@ -208,17 +208,17 @@ pub(crate) fn log_record(data: &[u8]) {
 }
 
 /// Reads a request to supervisord's XML-RPC interface, or a response from it.
-pub(crate) fn xml_rpc(data: &[u8]) {
+pub fn xml_rpc(data: &[u8]) {
     control::rpc::fuzz::message(data);
 }
 
 /// Reads the standard output of one of supervisord's event listeners.
-pub(crate) fn event_listener(data: &[u8]) {
+pub fn event_listener(data: &[u8]) {
     runtime::fuzz_event_listener(data);
 }
 
 /// Expands a value of a `supervisord.conf` and of a Compose file.
-pub(crate) fn expansion(data: &[u8]) {
+pub fn expansion(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     import::fuzz::percent_expansion(&text);
     import::fuzz::dollar_expansion(&text);
@@ -226,13 +226,13 @@ pub(crate) fn expansion(data: &[u8]) {
 }
 
 /// Imports the XML files of an ACS deployment.
-pub(crate) fn acs_database(data: &[u8]) {
+pub fn acs_database(data: &[u8]) {
     acs::fuzz::database(split_files("Managers/Manager/Manager.xml", data));
 }
 
 /// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments
 /// for a shell and into a unit, and reads them back.
-pub(crate) fn command(data: &[u8]) {
+pub fn command(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     match command_line::split(&text) {
         Ok(arguments) => {
@@ -253,14 +253,14 @@ pub(crate) fn command(data: &[u8]) {
 }
 
 /// Reads the options of `units admit`, and the restart budget that it stores.
-pub(crate) fn admission(data: &[u8]) {
+pub fn admission(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     units::fuzz::admission_options(&text);
     units::fuzz::restart_budget(&text);
 }
 
 /// Parses a duration, a timestamp, a size, a signal and the other single values.
-pub(crate) fn quantity(data: &[u8]) {
+pub fn quantity(data: &[u8]) {
     values::fuzz::value(&String::from_utf8_lossy(data));
 }
 
