@@ -52,6 +52,14 @@ pub fn ini(data: &[u8]) {
     {
         return;
     }
+    // A width such as `%(program_name)600000s` is allowed too, and takes as long.
+    let expanded_size = |value: &str| {
+        expand_percent(value, &mut |_| Some("0".to_owned())).map_or(0, |text| text.len())
+    };
+    let mut entries = sections.iter().flat_map(|section| section.keys.values());
+    if entries.any(|entry| expanded_size(&entry.value) > 4096) {
+        return;
+    }
 
     let request = Asked {
         file: "/etc/s.conf".into(),
