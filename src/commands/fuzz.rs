@@ -313,6 +313,8 @@ mod tests {
         assert_eq!(targets.filter(|target| is_ours(target)).count(), TARGETS.len());
         let mut failed = Vec::new();
         for (name, target) in TARGETS {
+            // The targets are in a workspace of their own, which no test compiles.
+            assert!(include_str!("fuzz.rs").contains(&format!("pub fn {name}(")), "{name}");
             let seeds = fs::read_dir(root.join("seeds").join(name)).unwrap();
             let seeds: Vec<_> = seeds.map(|entry| entry.unwrap().path()).collect();
             assert!(!seeds.is_empty(), "{name} has no seeds");
