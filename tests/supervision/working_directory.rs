@@ -148,10 +148,15 @@ fn an_upgrade_that_would_move_a_service_fails_until_its_directory_is_written() {
     let text = String::from_utf8_lossy(&refused.stderr);
     let line = format!("working_directory = \"{}\"", bed.path().display());
     assert!(!refused.status.success() && text.contains(&line) && text.contains("t/a"), "{text}");
-    assert!(text.contains("with \"/\" if its `user` cannot enter"), "{text}");
+    assert!(
+        text.contains("grant access, or write \"/\" if the service uses no relative path"),
+        "{text}"
+    );
+    let file = format!("{}/site/t.toml", bed.path().display());
+    assert!(text.contains(&format!("woodward apply {file}, ")), "{text}");
 
     bed.write("site/t.toml", &format!("{SLEEPER}{line}\n"));
-    bed.client_ok(&["apply"]);
+    bed.client_ok(&["apply", &file]);
     let pid = bed.pid("t/a");
     pretend_earlier_defaults(&bed);
     bed.client_ok(&["upgrade"]);

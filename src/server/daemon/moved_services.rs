@@ -55,7 +55,8 @@ pub(super) fn check(applied: &Applied, plans: &[Plan]) -> Result<(), Failure> {
         lines.join("\n")
     );
     Err(Failure::new(Code::Config, message).hint(format!(
-        "write that line in the table of each service, but with \"/\" if its `user` cannot enter that directory; apply it with {}, which restarts them once; then repeat the upgrade",
+        "write that line in the table of each service; if its `user` cannot enter that directory, grant access, or write \"/\" if the service uses no relative path; \
+         apply it with {}, which restarts them once; if a socket is then already in use, apply again, and do not roll back; then repeat the upgrade",
         commands.join(" and ")
     )))
 }
