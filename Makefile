@@ -53,7 +53,7 @@ help:
 	@echo "  make aarch64-check   cross-build the packages and the small init, and run them in emulated aarch64 machines (root)"
 	@echo "  make pip-source-check  let pip compile and install woodward from a git URL"
 	@echo "  make soak            an hour of crashes, applies and clients; fails if the use of a resource grows (SEED=1 FOR=1h; root)"
-	@echo "  make bench           the benchmarks (root, 30 minutes, an idle machine)"
+	@echo "  make bench           the benchmarks (root, 45 minutes, an idle machine)"
 	@echo "  make bench-parts     micro-benchmarks of decisions, starts, log lines and rendering"
 
 build:
