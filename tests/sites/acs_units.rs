@@ -141,8 +141,8 @@ fn a_site_of_native_units_behaves_as_under_woodward_run() {
         [
             &["acs/report sleep"][..],
             &["acs/manager acs-notify", "acs/manager maciManagerJ"],
-            &["acs/containers/DV02 acs-container", "acs/containers/DV02 maciContainer"],
-            &["acs/containers/DV01 acs-container", "acs/containers/DV01 maciContainer"]
+            &["acs/containers/DV02 maciContainer"],
+            &["acs/containers/DV01 maciContainer"]
         ]
     );
     assert_eq!(native, story("supervised"));
