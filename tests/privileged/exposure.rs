@@ -360,7 +360,10 @@ fn a_new_directory_on_a_disk_is_closed_to_other_users() {
 fn generated_units_give_new_directories_the_same_mode() {
     let bed = Bed::new();
     bed.write("tree.toml", &tree("directories = ['${dir}/data', '/run/a']"));
-    let generate = |flag: &str| bed.client_ok(&["units", "generate", flag, "tree.toml"]);
+    // Where a line is wrapped depends on the length of the program's path.
+    let generate = |flag: &str| {
+        bed.client_ok(&["units", "generate", flag, "tree.toml"]).replace("\\\n    ", "")
+    };
 
     assert!(generate("--mode=native").contains("units directories --mode=0750 --"));
     let plain = generate("--plain");
