@@ -1,7 +1,10 @@
 //! Tests that moves, drains and starts end with the verdict on the services, on whichever node they
 //! run.
 
-use super::namespace::{cluster_status, node, wait_for_heartbeats, wait_until_on};
+use std::time::Duration;
+
+use super::namespace::{cluster_status, node, node_with_url, wait_for_heartbeats, wait_until_on};
+use super::slow_write::SlowWrite;
 use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 
@@ -30,7 +33,10 @@ const PARKS: &str = "limit = { intensity = 1, period = \"10m\", exhausted = \"pa
 
 /// Returns n0, which runs the group, and n1.
 fn pair(etcd: &Etcd, tree: &str) -> [Bed; 2] {
-    let first = node(etcd, "n0", tree);
+    with_standby(node(etcd, "n0", tree), etcd, tree)
+}
+
+fn with_standby(first: Bed, etcd: &Etcd, tree: &str) -> [Bed; 2] {
     wait_until_on(&first, "n0");
     let second = node(etcd, "n1", tree);
     wait_for_heartbeats(&first, "n0");
@@ -80,6 +86,22 @@ fn a_move_that_parks_a_service_returns_the_group_and_a_start_there_fails() {
     n0.client_ok(&["cluster", "drain", "n0"]);
     let error = failure(&n0, &["start", "g"]);
     assert!(error.contains("cannot start g: g is on n1, but g/a failed"), "{error}");
+}
+
+#[test]
+fn a_failed_move_returns_the_group_although_etcd_learns_late_of_its_stop() {
+    let etcd = Etcd::with_members(1);
+    // A node publishes the condition of its groups every two seconds.
+    let relay = SlowWrite::start(&etcd, r#""phase":"stopping""#, Duration::from_secs(3));
+    let tree = format!("{GROUP}{PARKS}");
+    let [n0, n1] = with_standby(node_with_url(relay.url(), "n0", &tree), &etcd, &tree);
+    n1.write("broken", "");
+
+    let error = failure(&n0, &["cluster", "move", "g"]);
+
+    assert!(relay.has_delayed());
+    assert!(error.contains("cannot move g: g is now on n0"), "{error}");
+    n0.client_ok(&["is-up", "g"]);
 }
 
 #[test]

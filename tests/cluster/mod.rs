@@ -36,6 +36,7 @@ mod shared_disks;
 mod shared_sockets;
 mod shutdown;
 mod site;
+mod slow_write;
 mod storage;
 mod store;
 mod store_model;

@@ -50,8 +50,13 @@ pub fn has_address(address: &str) -> bool {
 /// Starts a node with the tree `g.toml`, in which `DIR` stands for the node's directory, and waits
 /// until it has joined.
 pub fn node(etcd: &Etcd, name: &str, tree: &str) -> Bed {
+    node_with_url(&etcd.url(0), name, tree)
+}
+
+/// Like [`node`], but reaches etcd at `url`.
+pub fn node_with_url(url: &str, name: &str, tree: &str) -> Bed {
     let mut bed = Bed::new();
-    bed.settings(&format!("node = \"{name}\"\netcd = [\"{}\"]\n", etcd.url(0)));
+    bed.settings(&format!("node = \"{name}\"\netcd = [\"{url}\"]\n"));
     bed.write("g.toml", &tree.replace("DIR", &bed.path().display().to_string()));
     bed.run(&["g.toml"]);
     bed.wait("the node to join", |bed| events(bed).contains("\"cluster_joined\""));

@@ -41,7 +41,7 @@
 
 use super::failsafe::Failsafe;
 use super::fencing::FenceAttempt;
-use super::groups::LocalGroup;
+use super::groups::{GroupState, LocalGroup};
 use super::liveness::Peer;
 use super::outage::Outage;
 use super::pause::ObservedPause;
@@ -304,11 +304,15 @@ impl Cluster {
 
     /// Returns this node's view of the cluster, for status output and previews.
     pub fn view(&self) -> View {
+        let local = self.config.groups.iter().zip(&self.local_groups);
+        let active = local.filter(|(_, local)| matches!(local.state, GroupState::Active { .. }));
+
         View {
             register: self.register.clone(),
             me: self.config.me.clone(),
             now: self.now,
             groups: self.config.groups.clone(),
+            active: active.map(|(group, _)| group.name.clone()).collect(),
             term: self.active_term().map(|active| (active.term, active.deadline)),
             absence: self.absence(),
             fences: self

@@ -1,5 +1,6 @@
 //! Publishes the condition of each group that runs here, and the verdict on its start, as a note in
-//! the cluster state. No decision depends on the note. An idle cluster causes no extra writes.
+//! the cluster state. The target of a move keeps a failed group if the note says that it was not
+//! healthy before. An idle cluster causes no extra writes.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ pub(super) async fn publish(cluster: Handle, dispatcher: woodward_runtime::Handl
         }
 
         let mut conditions = None;
-        for group in view.groups.iter().map(|group| &group.name) {
+        // A group that is being stopped is not unhealthy, even while etcd still calls it active.
+        for group in &view.active {
             let Some((epoch, owner)) = view.register.owner(group) else { continue };
             let start = cluster.starts.get(group).filter(|start| start.epoch == epoch.0);
             if start.is_some() && cluster.start(group) != start {

@@ -29,6 +29,7 @@ fn view(owner: Option<&str>, why: Why, other: HeartbeatStatus) -> View {
         me: "a".into(),
         now: Time(1),
         groups: vec![group],
+        active: Vec::new(),
         term: Some((Term(1), Time(1))),
         absence: None,
         fences: Vec::new(),

@@ -64,8 +64,7 @@ pub trait Store: Send + Sync {
     }
 
     /// Like [`Store::commit`], but stores `note` with every group state that the transaction
-    /// writes. A note is only for display, and the next write of that state drops it. Earlier
-    /// releases ignore it.
+    /// writes. The next write of that state drops the note. Earlier releases ignore it.
     fn commit_with_note(&self, transaction: Transaction, note: serde_json::Value) -> Later<Answer> {
         let _ = (transaction, note);
         Box::pin(std::future::ready(Answer::Unknown))

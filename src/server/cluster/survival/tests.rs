@@ -57,6 +57,7 @@ impl Site {
             me: "a".into(),
             now: Time(1),
             groups: vec![group],
+            active: Vec::new(),
             term: Some((Term(1), Time(1))),
             absence: None,
             fences: Vec::new(),

@@ -1,4 +1,4 @@
-//! Notes in the `note` field of a group's state, for display only.
+//! Notes in the `note` field of a group's state.
 //!
 //! A field is used instead of a separate key because earlier releases ignore unknown fields but
 //! warn about unknown keys.
