@@ -19,10 +19,11 @@ busy.timeout = "1m"
 busy.drain = ["sh", "-c", "echo drain >> calls"]
 busy.resume = ["sh", "-c", "test ! -e broken && echo resume >> calls"]"#;
 
-/// A dependent of the camera, during whose stop the next exposure begins.
+/// A dependent of the camera, during whose stop the next exposure begins. Its sleeps are short,
+/// because a child that the shell has only just forked still has the trap and swallows the signal.
 const ARCHIVER: &str = r#"[[child]]
 id = "archiver"
-command = ["sh", "-c", "trap ': >exposing; exit' TERM; echo ready; sleep 1000 & wait"]
+command = ["sh", "-c", "trap ': >exposing; exit' TERM; echo ready; while :; do sleep 1 & wait; done"]
 ready.log = "ready""#;
 
 fn wait_for_calls(bed: &Bed, calls: &str) {

@@ -8,7 +8,7 @@ use crate::support::bed::{Bed, kill};
 /// logged its start. Its shutdown timeout is generous.
 fn logging_service(id: &str) -> String {
     let script = format!(
-        "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1000 & wait; done"
+        "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1 & wait; done"
     );
     format!(
         "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nready = {{ file = \"{id}.up\" }}\n\

@@ -35,7 +35,7 @@ fn a_service_that_ignores_its_stop_signal_is_killed_on_timeout() {
 #[test]
 fn brutal_kill_skips_the_stop_signal() {
     let bed = Bed::up(&service(
-        "trap 'touch asked; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done",
+        "trap 'touch asked; exit 0' TERM; touch up; while :; do sleep 1 & wait; done",
         "shutdown = \"brutal_kill\"",
     ));
     bed.client_ok(&["stop", "t/s"]);
@@ -46,8 +46,7 @@ fn brutal_kill_skips_the_stop_signal() {
 
 #[test]
 fn the_stop_command_runs_before_the_stop_signal() {
-    let script =
-        "trap 'echo term >> log; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
+    let script = "trap 'echo term >> log; exit 0' TERM; touch up; while :; do sleep 1 & wait; done";
     let command = "echo command $MAINPID >> log";
     let bed = Bed::up(&service(
         script,
@@ -144,7 +143,7 @@ const JAMS: &str = "stop.command = ['sh', '-c', 'echo the shutter is jammed >&2;
 #[test]
 fn a_failed_stop_command_fails_stop_and_shutdown_but_not_a_restart() {
     // The service's own last lines must not displace those of its stop command.
-    let script = "trap 'seq 10; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
+    let script = "trap 'seq 10; exit 0' TERM; touch up; while :; do sleep 1 & wait; done";
     let mut bed = Bed::up(&service(script, JAMS));
     let assert_explained = |bed: &Bed, path: &str| {
         let why = bed.client_ok(&["why", path]);
@@ -206,7 +205,7 @@ fn the_configured_stop_signal_is_sent() {
 
 #[test]
 fn in_group_mode_every_process_is_signalled_and_awaited() {
-    let member = "sh -c 'trap \"sleep 0.2; echo member >> log; exit 0\" TERM; touch up; while :; do sleep 1000 & wait; done' &";
+    let member = "sh -c 'trap \"sleep 0.2; echo member >> log; exit 0\" TERM; touch up; while :; do sleep 1 & wait; done' &";
     let bed = Bed::up(&service(
         &format!("{member} exec sleep 1000"),
         &format!("{LONG_SHUTDOWN}\nstop.kill = \"group\""),
