@@ -115,7 +115,11 @@ impl Transport {
     /// Makes one delivery attempt. `reached` collects the recipients that a retry can skip.
     #[cfg_attr(
         not(feature = "smtp"),
-        allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
+        allow(
+            unused_variables,
+            clippy::ptr_arg,
+            reason = "only SMTP delivers to each recipient separately"
+        )
     )]
     pub(super) async fn send(
         &self,
